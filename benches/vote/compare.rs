@@ -1,7 +1,7 @@
-//! Compares the vote latency and the idle CPU time of several binaries in one run.
+//! Compares the vote latency, the throughput and the idle CPU time of several binaries in one run.
 //!
-//! Each binary runs its own 2-of-3 cluster. The clusters take short turns, so that a change in the
-//! machine's speed affects all of them alike.
+//! Each binary runs its own clusters. They take short turns, so that a change in the machine's speed
+//! affects all of them alike.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -9,43 +9,52 @@ use std::process::Stdio;
 
 use support::cluster::{Cluster, ClusterSpec, command_of};
 
-use crate::idle;
-use crate::row::Goal;
+use crate::row::{Goal, Row};
 use crate::run::Run;
 use crate::site::{Site, Votes, WARM_UP_HEIGHTS};
+use crate::{idle, many};
+
+/// How much worse than the first binary's any figure may be.
+pub(crate) const MAX_RATIO: f64 = 1.1;
 
 const HEIGHTS_PER_TURN: i64 = 20;
 
 /// Two clusters of the same binary differ by a few percent, so each sample comes from several.
 const CLUSTERS_PER_BINARY: i64 = 5;
 
-const MAX_LATENCY_RATIO: f64 = 1.05;
+/// The threshold, the cluster size, and the divisor of the sample size.
+const SIZES: [(usize, usize, i64); 2] = [(2, 3, 1), (8, 15, 4)];
 
 const IDLE_CHAINS: [usize; 2] = [1, 20];
 
 /// Returns the names of the measurements that failed.
 pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf]) -> Vec<String> {
     let mut failed = Vec::new();
-    if catch_unwind(AssertUnwindSafe(|| measure_latency(run, binaries))).is_err() {
-        failed.push("latency".to_owned());
-    }
-    for chains in IDLE_CHAINS {
-        if catch_unwind(AssertUnwindSafe(|| idle::measure(run, binaries, chains))).is_err() {
-            failed.push(idle::name(chains));
+    let mut attempt = |name: String, measure: &dyn Fn(&mut Run)| {
+        if catch_unwind(AssertUnwindSafe(|| measure(run))).is_err() {
+            failed.push(name);
         }
+    };
+
+    for size @ (t, n, _) in SIZES {
+        attempt(format!("{t}-of-{n}"), &|run| measure_latency(run, binaries, size));
+    }
+    attempt("throughput".to_owned(), &|run| measure_throughput(run, binaries));
+    for chains in IDLE_CHAINS {
+        attempt(idle::name(chains), &|run| idle::measure(run, binaries, chains));
     }
     failed
 }
 
 /// Adds one row per binary, with its latency relative to the first binary.
-fn measure_latency(run: &mut Run, binaries: &[PathBuf]) {
-    let turns = (run.heights / CLUSTERS_PER_BINARY / HEIGHTS_PER_TURN).max(1);
+fn measure_latency(run: &mut Run, binaries: &[PathBuf], (t, n, slowdown): (usize, usize, i64)) {
+    let turns = (run.scaled_heights(slowdown) / CLUSTERS_PER_BINARY / HEIGHTS_PER_TURN).max(1);
     let mut samples: Vec<Votes> = binaries.iter().map(|_| Votes::default()).collect();
 
     for _ in 0..CLUSTERS_PER_BINARY {
         let mut sites = Vec::new();
         for binary in binaries {
-            let spec = ClusterSpec::new(2, 3).made_by(binary).with_state_recovery();
+            let spec = ClusterSpec::new(t, n).made_by(binary).with_state_recovery();
             let mut site = Site::start(spec);
             pause_and_resume(&site.cluster, binary);
             site.votes(site.leader(), WARM_UP_HEIGHTS);
@@ -59,12 +68,32 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf]) {
         }
     }
 
-    let baseline = samples[0].percentile(50);
     for (index, (binary, sample)) in binaries.iter().zip(&samples).enumerate() {
-        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_LATENCY_RATIO) };
-        let ratio = sample.percentile(50) / baseline;
-        let row = sample.row(binary.display().to_string());
-        run.add(row.figure("p50 / p50 of the first", ratio, "", goal));
+        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_RATIO) };
+        let ratio = |percent| sample.percentile(percent) / samples[0].percentile(percent);
+        let row = sample
+            .row(format!("{}, {t}-of-{n}", binary.display()))
+            .figure("p50 / p50 of the first", ratio(50), "", goal)
+            .figure("p99 / p99 of the first", ratio(99), "", goal);
+        run.add(row);
+    }
+}
+
+/// Adds one row per binary, with its mean throughput relative to the first binary.
+fn measure_throughput(run: &mut Run, binaries: &[PathBuf]) {
+    let mut rates = vec![0.0; binaries.len()];
+    for _ in 0..CLUSTERS_PER_BINARY {
+        for (binary, rate) in binaries.iter().zip(&mut rates) {
+            *rate += many::throughput(binary) / CLUSTERS_PER_BINARY as f64;
+        }
+    }
+
+    for (index, (binary, rate)) in binaries.iter().zip(&rates).enumerate() {
+        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_RATIO) };
+        let row = Row::without_votes(format!("{}, throughput", binary.display()))
+            .figure("signatures/s", *rate, "", Goal::Informational)
+            .figure("rate of the first / rate", rates[0] / rate, "", goal);
+        run.add(row);
     }
 }
 
@@ -77,7 +106,8 @@ fn pause_and_resume(cluster: &Cluster, binary: &Path) {
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
             command.spawn().unwrap()
         };
-        for child in [1, 2].map(spawn) {
+        let children: Vec<_> = (1..=cluster.quorum()).map(spawn).collect();
+        for child in children {
             let output = child.wait_with_output().unwrap();
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         }

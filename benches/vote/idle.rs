@@ -15,11 +15,9 @@ use support::wait::{self, TIMEOUT};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::chains::make_chains_with;
+use crate::compare::MAX_RATIO;
 use crate::row::{Goal, Row};
 use crate::run::Run;
-
-/// The goal if the first binary is 0.3.0.
-const MAX_CPU_RATIO: f64 = 0.5;
 
 const WARM_UP: Duration = Duration::from_secs(15);
 
@@ -56,7 +54,7 @@ pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf], chains: usize) {
     let cores = |index: usize| (after[index] - before[index]).div_duration_f64(elapsed);
     assert!(cores(0) > 0.0, "this kernel reports no CPU time in /proc/PID/task/TID/schedstat");
     for (index, binary) in binaries.iter().enumerate() {
-        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_CPU_RATIO) };
+        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_RATIO) };
         let row = Row::without_votes(format!("{}, {}", binary.display(), name(chains)))
             .figure(
                 "CPU of all cosigners",

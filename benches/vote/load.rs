@@ -28,8 +28,8 @@ pub(crate) struct VoteResult {
     pub(crate) took: Option<Duration>,
 }
 
-/// Stops the voting when dropped, even if the measurement panics.
-struct StopGuard<'run>(&'run AtomicBool);
+/// Stops a background load when dropped, even if the measurement panics.
+pub(crate) struct StopGuard<'run>(pub(crate) &'run AtomicBool);
 
 impl Drop for StopGuard<'_> {
     fn drop(&mut self) {

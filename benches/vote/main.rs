@@ -32,6 +32,7 @@ mod many;
 mod members;
 mod picture;
 mod planned;
+mod raw_bytes;
 mod relay;
 mod row;
 mod run;
@@ -78,7 +79,7 @@ struct Arguments {
     /// Measures only the groups whose name contains WORD; can be repeated
     #[arg(long, value_name = "WORD")]
     only: Vec<String>,
-    /// Compares the latency and idle CPU time of these binaries with the first of them instead
+    /// Compares the latency, throughput and idle CPU time of these binaries with the first of them instead
     #[arg(long, value_name = "BINARY", num_args = 2.., conflicts_with_all = ["only", "crowd"])]
     compare: Vec<PathBuf>,
     /// Measures automatic placement between distant sites instead, in these scenarios or in all.
@@ -150,6 +151,7 @@ const GROUPS: &[Group] = &[
     Group { name: "disk alone", measure: disk::measure },
     Group { name: "shares", measure: healthy::shares },
     Group { name: "bls", measure: healthy::bls },
+    Group { name: "raw bytes", measure: raw_bytes::measure },
     Group { name: "key file", measure: healthy::files },
     Group { name: "vault", measure: vault::measure },
     Group { name: "far apart", measure: far::measure },

@@ -2,15 +2,16 @@
 
 use std::fs;
 use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
-use support::cluster::{Cluster, ClusterSpec};
+use support::cluster::{Cluster, ClusterSpec, binary};
 use support::node::{Outcome, content};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::chains::{Chain, configure, make_chains, vote};
+use crate::chains::{Chain, configure, make_chains_with, vote};
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{max_memory_mib, with_lost};
@@ -61,24 +62,32 @@ struct Goals {
 }
 
 pub(crate) fn measure(run: &mut Run) {
-    let paced = measure_throughput(PACED_CHAINS, Some(VOTE_INTERVAL));
+    let binary = binary();
+    let paced = measure_throughput(&binary, PACED_CHAINS, Some(VOTE_INTERVAL));
     run.add(paced.row(&Goals {
         rate: Goal::Informational,
         cpu: Goal::AtMost(1.2),
         memory: Goal::AtMost(35.0),
     }));
-    let fewer = measure_throughput(FEWER_CHAINS, None);
+    let fewer = measure_throughput(&binary, FEWER_CHAINS, None);
     run.add(fewer.row(&Goals {
         rate: Goal::Informational,
         cpu: Goal::Informational,
         memory: Goal::Informational,
     }));
-    let many = measure_throughput(MANY_CHAINS, None);
+    let many = measure_throughput(&binary, MANY_CHAINS, None);
     run.add(many.row(&Goals {
         rate: Goal::AtLeast(1000.0),
         cpu: Goal::AtMost(0.6),
         memory: Goal::AtMost(80.0),
     }));
+}
+
+/// The signatures per second of a new cluster of `binary`, whose chains ask without a pause.
+pub(crate) fn throughput(binary: &Path) -> f64 {
+    let measurement = measure_throughput(binary, FEWER_CHAINS, None);
+    assert_eq!(measurement.votes.lost, 0, "votes were lost");
+    measurement.per_second()
 }
 
 /// The result of one throughput measurement.
@@ -93,9 +102,12 @@ struct Measurement {
 }
 
 impl Measurement {
+    fn per_second(&self) -> f64 {
+        self.votes.took.len() as f64 / self.elapsed.as_secs_f64()
+    }
+
     fn row(&self, &Goals { rate, cpu, memory }: &Goals) -> Row {
         let signatures = self.votes.took.len() as f64;
-        let per_second = signatures / self.elapsed.as_secs_f64();
         let cpu_per_signature = milliseconds(self.cpu) / signatures;
         let asks = match self.pace {
             Some(pace) => format!("with a vote every {} ms", pace.as_millis()),
@@ -104,7 +116,7 @@ impl Measurement {
 
         let name = format!("2-of-3, {} chains {asks}", self.chains);
         let row = Row::from_votes(name, &self.votes.took)
-            .figure("signatures/s, validators on the same cores", per_second, "", rate)
+            .figure("signatures/s, validators on the same cores", self.per_second(), "", rate)
             .figure("CPU of all members for a signature", cpu_per_signature, "ms", cpu)
             .figure("memory of the largest member", self.memory, "MiB", memory);
         with_lost(row, self.votes.lost)
@@ -112,12 +124,16 @@ impl Measurement {
 }
 
 /// `pace` is the time between a chain's votes. With `None`, each vote follows the last response.
-fn measure_throughput(count: usize, pace: Option<Duration>) -> Measurement {
+fn measure_throughput(binary: &Path, count: usize, pace: Option<Duration>) -> Measurement {
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
-    let chains = runtime.block_on(make_chains::<NODES_PER_CHAIN>(&cluster, count));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).made_by(binary));
+    let chains = runtime.block_on(make_chains_with::<NODES_PER_CHAIN>(binary, &cluster, count));
     configure(&cluster, &chains);
-    cluster.start_all();
+    for id in cluster.ids() {
+        cluster.start_as(id, binary);
+    }
+    cluster.wait_all_ready();
+    cluster.wait_peers_connected();
 
     let (chains, _) = ask_all(&runtime, chains, 1, WARM_UP, pace);
     let cpu_before = cpu_time(&cluster);

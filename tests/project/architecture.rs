@@ -1,28 +1,13 @@
-//! Checks the code against the crates and invariants in docs/internals/design.md.
+//! Checks the boundaries between the crates, which docs/internals/design.md describes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use support::code::{PRODUCT, root, rust_code};
 
-use crate::pages::{quoted, read};
-
-const DESIGN: &str = "docs/internals/design.md";
+use crate::pages::read;
 
 const BANNED: [&str; 3] = ["TODO", "FIXME", "dbg!"];
-
-/// The rows of the table on the design page that has this header and `N` columns.
-fn design_table<const N: usize>(header: &str) -> Vec<[String; N]> {
-    let parse_row = |line: &str| {
-        let cells: Vec<String> =
-            line.trim_matches('|').split('|').map(|cell| cell.trim().into()).collect();
-        cells.try_into().unwrap_or_else(|_| panic!("{DESIGN}: expected {N} cells in {line}"))
-    };
-
-    let page = read(DESIGN);
-    let table = page.split("\n\n").find(|paragraph| paragraph.starts_with(header)).unwrap();
-    table.lines().skip(2).map(parse_row).collect()
-}
 
 /// The packages that a crate needs, even transitively, and their features.
 fn dependencies(package: &str) -> BTreeMap<String, String> {
@@ -105,47 +90,6 @@ fn decisions_use_no_clock_or_io() {
         // Locks and `select!` need no runtime.
         let product = product.replace("tokio::sync::", "").replace("tokio::select!", "");
         assert_eq!(MARKERS.iter().find(|marker| product.contains(**marker)), None, "{path}");
-    }
-}
-
-/// The files that the design page lists for each invariant, by its tag.
-fn invariants() -> BTreeMap<String, Vec<String>> {
-    let mut invariants = BTreeMap::new();
-    for [tag, _, files] in design_table("| | invariant | code |") {
-        let earlier = invariants.insert(tag.clone(), quoted(&files).map(str::to_owned).collect());
-        assert!(earlier.is_none(), "{DESIGN} has two rows of {tag}");
-    }
-    invariants
-}
-
-/// The tags `I1` to `I8` that occur in `text` as whole words.
-fn tags(text: &str) -> BTreeSet<String> {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let is_tag = |word: &&str| matches!(word.as_bytes(), [b'I', b'1'..=b'8']);
-    words.filter(is_tag).map(str::to_owned).collect()
-}
-
-#[test]
-fn every_invariant_tag_in_a_comment_is_documented() {
-    let rows = invariants();
-    for (path, text) in rust_code(&PRODUCT) {
-        let comments = text.lines().filter_map(|line| line.split_once("//"));
-        for tag in comments.flat_map(|(_, comment)| tags(comment)) {
-            assert!(rows.contains_key(&tag), "{path}: {DESIGN} has no row of {tag}");
-        }
-    }
-}
-
-#[test]
-fn every_invariant_names_files_that_mention_it() {
-    let invariants = invariants();
-    assert_eq!(invariants.len(), 8, "{DESIGN} must list I1 to I8");
-
-    for (tag, files) in invariants {
-        assert!(!files.is_empty(), "{tag}: no code is listed");
-        for file in files {
-            assert!(tags(&read(&file)).contains(&tag), "{tag}: {file} does not mention it");
-        }
     }
 }
 

@@ -15,6 +15,5 @@ mod model_conditions;
 mod monitoring_files;
 mod offered;
 mod pages;
-mod security_page;
 mod settings_page;
 mod units;

@@ -26,7 +26,9 @@ START_NODE = "exec setpriv --reuid gaia --regid gaia --clear-groups cometbft sta
 
 
 def shell(script: str) -> str:
-    result = subprocess.run(["bash", "-ec", script], input="", capture_output=True, text=True, timeout=TIMEOUT)
+    result = subprocess.run(
+        ["bash", "-ec", script], input="", capture_output=True, text=True, timeout=TIMEOUT, check=False
+    )
     assert result.returncode == 0, result
     return result.stdout
 
@@ -123,7 +125,9 @@ class Lab:
             keys.append(json.loads((home / "config/priv_validator_key.json").read_text()))
         genesis = json.loads((GAIA / "config/genesis.json").read_text()) | {"chain_id": CHAIN}
         powers = ["99" if needs_our_vote else "1", "99"]
-        genesis["validators"] = [{"pub_key": key["pub_key"], "power": power} for key, power in zip(keys, powers)]
+        genesis["validators"] = [
+            {"pub_key": key["pub_key"], "power": power} for key, power in zip(keys, powers, strict=False)
+        ]
 
         for home in homes:
             write(home / "config/genesis.json", json.dumps(genesis))

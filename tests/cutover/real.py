@@ -26,7 +26,7 @@ KEY, STATE, CONFIG = (
 def cut_over(arguments: str, code: int = 0) -> str:
     command = ["cosigner", "cutover", *shlex.split(arguments)]
     result = subprocess.run(
-        command, input="", stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT
+        command, input="", stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT, check=False
     )
     assert result.returncode == code, result.stdout
     return result.stdout
@@ -146,7 +146,7 @@ def run_isolated(name: str, programs: list[str]) -> subprocess.CompletedProcess[
         name,
         *programs,
     ]
-    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
 
 
 def measure(programs: list[str]) -> int:

@@ -34,7 +34,7 @@ fn cargo(arguments: &[&str]) -> Command {
     cargo
 }
 
-/// Installs a debug build, and checks that it signs five blocks with `localnet`.
+/// Installs a debug build, and checks that it signs five blocks and has the cutover.
 fn install_and_try(from: &[&str]) {
     let install_root = TempDir::new().unwrap();
     let mut install = cargo(&["install", "--locked", "--debug", "--root"]);
@@ -42,10 +42,13 @@ fn install_and_try(from: &[&str]) {
 
     let working_dir = TempDir::new().unwrap();
     let program = install_root.path().join("bin/cosigner");
-    let mut localnet = Command::new(program);
+    let mut localnet = Command::new(&program);
     localnet.args(["localnet", "--blocks", "5", "--interval", "50"]);
     let output = run(localnet.current_dir(working_dir.path()).env("HOME", working_dir.path()));
     assert!(output.contains("blocks=5 "), "{output}");
+
+    let help = run(Command::new(program).args(["cutover", "--help"]).current_dir(&working_dir));
+    assert!(help.contains("--cosigner"), "{help}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Real Vault servers on loopback, with TLS and a private CA. `scripts/vault` installs Vault.
+//! Real Vault servers on loopback, with TLS and a private CA. `scripts/conda` installs Vault.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -41,8 +41,8 @@ pub struct Vault {
 
 /// Installs Vault if necessary, and returns the path of its binary.
 pub fn install() -> Result<PathBuf, String> {
-    let script = crate::code::root().join("scripts/vault");
-    output_of(&mut Command::new(script)).map(PathBuf::from)
+    let script = crate::code::root().join("scripts/conda");
+    output_of(Command::new(script).arg("vault")).map(PathBuf::from)
 }
 
 impl Vault {

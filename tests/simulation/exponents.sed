@@ -1,4 +1,4 @@
-# Turns src/edwards.rs of curve25519-dalek 5.0.0 into a group of the same order that costs next to nothing: each
+# Turns src/edwards.rs of curve25519-dalek 5.1.1 into a group of the same order that costs next to nothing: each
 # point is kept and written as its exponent, the number by which the base point was multiplied. Whatever holds in
 # one group holds in the other, so signing and verifying go the same ways; only there is no secret, and no point outside
 # the group. For scripts/simulate --exponents alone.

@@ -10,8 +10,8 @@ mod tests;
 
 use std::fmt;
 
-use chrono::DateTime;
 use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
 
 use crate::code::in_words;
 
@@ -217,5 +217,7 @@ impl fmt::Display for Standing {
 }
 
 fn format_time(unix_seconds: i64) -> Option<String> {
-    DateTime::from_timestamp(unix_seconds, 0).map(|time| time.to_string())
+    let time = OffsetDateTime::from_unix_timestamp(unix_seconds).ok()?;
+    let (hour, minute, second) = time.to_hms();
+    Some(format!("{} {hour:02}:{minute:02}:{second:02} UTC", time.date()))
 }

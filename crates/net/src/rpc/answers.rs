@@ -4,12 +4,13 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chrono::DateTime;
 use cosigner_core::privval::{BlockId, Fields, Hash, Vote, VoteKind};
 use cosigner_core::types::{Height, Hrs, Round, Step, Timestamp, printable};
 use cosigner_engine::chain::{NodeStatus, RpcError};
 use cosigner_engine::history::InBlock;
 use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The result of a call.
 pub(super) struct Answer {
@@ -221,14 +222,14 @@ fn vote(
     block: Option<&Value>,
     signed: &Value,
 ) -> Option<UnverifiedVote> {
-    let time = DateTime::parse_from_rfc3339(text(signed, "/timestamp")).ok()?;
-    let nanos = i32::try_from(time.timestamp_subsec_nanos()).ok()?;
+    let time = OffsetDateTime::parse(text(signed, "/timestamp"), &Rfc3339).ok()?;
+    let nanos = i32::try_from(time.nanosecond()).ok()?;
     let vote = Vote {
         kind,
         height: Height::new(number(position, "/height").ok()?).ok()?,
         round: round(position)?,
         block_id: block.and_then(block_id),
-        timestamp: Timestamp::new(time.timestamp(), nanos).ok()?,
+        timestamp: Timestamp::new(time.unix_timestamp(), nanos).ok()?,
     };
 
     let signature =
@@ -251,7 +252,7 @@ pub(super) fn has_address(entry: &Value, field: &str, address: &str) -> bool {
 }
 
 fn time(value: &Value, path: &str) -> Option<SystemTime> {
-    DateTime::parse_from_rfc3339(text(value, path)).ok().map(SystemTime::from)
+    OffsetDateTime::parse(text(value, path), &Rfc3339).ok().map(SystemTime::from)
 }
 
 fn text<'v>(value: &'v Value, path: &str) -> &'v str {

@@ -6,9 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chrono::{DateTime, Utc};
 use cosigner_core::privval::{Fields, Vote, VoteKind};
 use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::{CHAIN, Slashing};
 
@@ -103,7 +104,8 @@ impl SignedVote {
         };
         let block = block_id.as_ref().unwrap();
         let hash = |hash: Option<[u8; 32]>| hex::encode_upper(hash.unwrap());
-        let time = DateTime::from_timestamp(timestamp.seconds(), timestamp.nanos().cast_unsigned());
+        let time = OffsetDateTime::from_unix_timestamp(timestamp.seconds()).unwrap()
+            + Duration::from_nanos(timestamp.nanos().cast_unsigned().into());
         json!({
             "type": if *kind == VoteKind::Prevote { 1 } else { 2 },
             "height": height.to_string(),
@@ -111,7 +113,7 @@ impl SignedVote {
             "block_id": { "hash": hash(block.hash), "parts": { "total": block.parts_total, "hash": hash(block.parts_hash) } },
             "block_id_flag": 2,
             "validator_address": address,
-            "timestamp": time.unwrap().to_rfc3339(),
+            "timestamp": time.format(&Rfc3339).unwrap(),
             "signature": STANDARD.encode(&self.signature),
         })
     }
@@ -147,7 +149,8 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
     let Some(height) =
         path.split(['?', '&']).find_map(|parameter| parameter.strip_prefix("height="))
     else {
-        let time = chain.block_time.map(|time| DateTime::<Utc>::from(time).to_rfc3339());
+        let time =
+            chain.block_time.map(|time| OffsetDateTime::from(time).format(&Rfc3339).unwrap());
         let sync = json!({
             "latest_block_height": latest.to_string(),
             "latest_block_time": time,

@@ -22,8 +22,8 @@ jobs:
     container:
       # Pins the toolchain, because a newer clippy may have new warnings.
       image: rust:1.95-bookworm
-      # Tests create namespaces, mount file systems and start systemd.
-      options: --privileged
+      # Tests create namespaces, mount file systems and start systemd. They keep disk images in /dev/shm.
+      options: --privileged --init --shm-size 4g
     steps:
       - uses: actions/checkout@v5
         with:
@@ -39,7 +39,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - if: ${{ !inputs.step }}
         uses: actions/cache@v4
         with:
@@ -58,7 +58,7 @@ jobs:
         env:
           STEP: ${{ inputs.step }}
       # The logs have the seeds, and the artifacts have the inputs that crash a fuzzer.
-      - if: ${{ failure() }}
+      - if: ${{ failure() || cancelled() }}
         uses: actions/upload-artifact@v4
         with:
           name: logs-${{ inputs.step || 'full' }}

@@ -70,7 +70,6 @@ impl Observer {
 
             let Some(own) = self.own_report.get(&source).await else { return };
             self.note_faults(&own.faults);
-            source.keepers.reloader.note_failing_keys(&own.status);
             self.publish_view(own.status.clone());
         }
     }

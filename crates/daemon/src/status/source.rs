@@ -146,7 +146,7 @@ impl StatusSource {
             self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
         let HomeFacts { inventory, obsolete, has_backup } = self.backup.borrow().clone();
 
-        Status {
+        let status = Status {
             version: VERSION.to_owned(),
             node_id: self.me.get(),
             role: role.to_owned(),
@@ -180,7 +180,11 @@ impl StatusSource {
             removed: self.is_removed(),
             overview: Vec::new(),
             findings: Vec::new(),
-        }
+        };
+
+        // A reload must know of every key fault or repair that a status has shown.
+        self.keepers.reloader.note_failing_keys(&status);
+        status
     }
 
     pub(crate) fn address_of(&self, member: MemberId) -> Option<String> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use support::code::{PRODUCT, root, rust_code};
+use support::code::{root, rust_code};
 
 use crate::pages::read;
 

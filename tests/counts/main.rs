@@ -1,8 +1,9 @@
 //! Counts the work on a vote's critical path: messages, synchronous writes, system calls, wake-ups
 //! and allocations.
 //!
-//! Unlike timings, these counts do not depend on the machine's load, so any change that adds one is
-//! detected.
+//! Unlike timings, these counts do not depend on the machine's speed, so any change that adds one is
+//! detected. The traced ones need idle cores, because a late share makes the leader ask another
+//! cosigner.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]

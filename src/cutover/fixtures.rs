@@ -1,4 +1,6 @@
-//! Values for the unit tests.
+//! Values for the unit tests and the fuzzer.
+
+#![allow(clippy::unwrap_used, reason = "this is test code")]
 
 use cosigner_monitor::{BlockVote, LatestBlocks};
 

@@ -279,7 +279,7 @@ def cut_over(day: Operator) -> range:
     state = json.loads((chain.ours.home / "data/priv_validator_state.json").read_text())
     day.type(first, quote("migrate", "cosigner begin"))
     day.approve(second)
-    for words in ("mkdir -m 0700 .gaia", "mv .gaia"):
+    for words in ("mkdir -m 0700 .gaia", "cp -p .gaia", "mv -b .gaia"):
         day.type(day.desk, quote("migrate", words))
     chain.ours.start()
     chain.wait_for_our_node()

@@ -14,7 +14,7 @@ use crate::run::Run;
 use crate::site::{Site, Votes, WARM_UP_HEIGHTS};
 use crate::{idle, many};
 
-/// How much worse than the first binary's any figure may be.
+/// The limit for the ratio of a figure to that of the first binary.
 pub(crate) const MAX_RATIO: f64 = 1.1;
 
 const HEIGHTS_PER_TURN: i64 = 20;
@@ -22,8 +22,19 @@ const HEIGHTS_PER_TURN: i64 = 20;
 /// Two clusters of the same binary differ by a few percent, so each sample comes from several.
 const CLUSTERS_PER_BINARY: i64 = 5;
 
-/// The threshold, the cluster size, and the divisor of the sample size.
-const SIZES: [(usize, usize, i64); 2] = [(2, 3, 1), (8, 15, 4)];
+/// A kind of cluster whose latency is compared.
+struct Size {
+    t: usize,
+    n: usize,
+    /// Divides the sample size.
+    slowdown: i64,
+    max_median_ratio: f64,
+}
+
+const SIZES: [Size; 2] = [
+    Size { t: 2, n: 3, slowdown: 1, max_median_ratio: 1.05 },
+    Size { t: 8, n: 15, slowdown: 4, max_median_ratio: MAX_RATIO },
+];
 
 const IDLE_CHAINS: [usize; 2] = [1, 20];
 
@@ -36,7 +47,7 @@ pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf]) -> Vec<String> {
         }
     };
 
-    for size @ (t, n, _) in SIZES {
+    for size @ Size { t, n, .. } in &SIZES {
         attempt(format!("{t}-of-{n}"), &|run| measure_latency(run, binaries, size));
     }
     attempt("throughput".to_owned(), &|run| measure_throughput(run, binaries));
@@ -46,8 +57,14 @@ pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf]) -> Vec<String> {
     failed
 }
 
+/// The first binary is the baseline, so its ratios have no goal.
+pub(crate) const fn ratio_goal(binary_index: usize, max: f64) -> Goal {
+    if binary_index == 0 { Goal::Informational } else { Goal::AtMost(max) }
+}
+
 /// Adds one row per binary, with its latency relative to the first binary.
-fn measure_latency(run: &mut Run, binaries: &[PathBuf], (t, n, slowdown): (usize, usize, i64)) {
+fn measure_latency(run: &mut Run, binaries: &[PathBuf], size: &Size) {
+    let &Size { t, n, slowdown, max_median_ratio } = size;
     let turns = (run.scaled_heights(slowdown) / CLUSTERS_PER_BINARY / HEIGHTS_PER_TURN).max(1);
     let mut samples: Vec<Votes> = binaries.iter().map(|_| Votes::default()).collect();
 
@@ -69,12 +86,11 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf], (t, n, slowdown): (usize
     }
 
     for (index, (binary, sample)) in binaries.iter().zip(&samples).enumerate() {
-        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_RATIO) };
         let ratio = |percent| sample.percentile(percent) / samples[0].percentile(percent);
         let row = sample
             .row(format!("{}, {t}-of-{n}", binary.display()))
-            .figure("p50 / p50 of the first", ratio(50), "", goal)
-            .figure("p99 / p99 of the first", ratio(99), "", goal);
+            .figure("p50 / p50 of the first", ratio(50), "", ratio_goal(index, max_median_ratio))
+            .figure("p99 / p99 of the first", ratio(99), "", ratio_goal(index, MAX_RATIO));
         run.add(row);
     }
 }
@@ -89,7 +105,7 @@ fn measure_throughput(run: &mut Run, binaries: &[PathBuf]) {
     }
 
     for (index, (binary, rate)) in binaries.iter().zip(&rates).enumerate() {
-        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_RATIO) };
+        let goal = ratio_goal(index, MAX_RATIO);
         let row = Row::without_votes(format!("{}, throughput", binary.display()))
             .figure("signatures/s", *rate, "", Goal::Informational)
             .figure("rate of the first / rate", rates[0] / rate, "", goal);

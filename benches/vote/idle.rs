@@ -15,7 +15,7 @@ use support::wait::{self, TIMEOUT};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::chains::make_chains_with;
-use crate::compare::MAX_RATIO;
+use crate::compare::{MAX_RATIO, ratio_goal};
 use crate::row::{Goal, Row};
 use crate::run::Run;
 
@@ -54,7 +54,7 @@ pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf], chains: usize) {
     let cores = |index: usize| (after[index] - before[index]).div_duration_f64(elapsed);
     assert!(cores(0) > 0.0, "this kernel reports no CPU time in /proc/PID/task/TID/schedstat");
     for (index, binary) in binaries.iter().enumerate() {
-        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_RATIO) };
+        let goal = ratio_goal(index, MAX_RATIO);
         let row = Row::without_votes(format!("{}, {}", binary.display(), name(chains)))
             .figure(
                 "CPU of all cosigners",
@@ -83,11 +83,7 @@ impl IdleCluster {
             cluster.add_validator_for(node.chain(), &cluster.ids(), &node.address());
         }
 
-        for id in cluster.ids() {
-            cluster.start_as(id, binary);
-        }
-        cluster.wait_all_ready();
-        cluster.wait_peers_connected();
+        cluster.start_all_as(binary);
 
         for mut node in nodes {
             let has_key = || runtime.block_on(node.public_key()).is_ok();

@@ -129,11 +129,7 @@ fn measure_throughput(binary: &Path, count: usize, pace: Option<Duration>) -> Me
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).made_by(binary));
     let chains = runtime.block_on(make_chains_with::<NODES_PER_CHAIN>(binary, &cluster, count));
     configure(&cluster, &chains);
-    for id in cluster.ids() {
-        cluster.start_as(id, binary);
-    }
-    cluster.wait_all_ready();
-    cluster.wait_peers_connected();
+    cluster.start_all_as(binary);
 
     let (chains, _) = ask_all(&runtime, chains, 1, WARM_UP, pace);
     let cpu_before = cpu_time(&cluster);

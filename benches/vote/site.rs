@@ -86,11 +86,7 @@ impl Site {
             network
         });
         configure(&cluster);
-        for id in cluster.ids() {
-            cluster.start_as(id, &binary);
-        }
-        cluster.wait_all_ready();
-        cluster.wait_peers_connected();
+        cluster.start_all_as(&binary);
         if cluster.ids().len() > 1 {
             // Each measurement chooses its node relative to the leader, which must therefore stay.
             pin_leader(&cluster, cluster.wait_leader());

@@ -355,8 +355,13 @@ impl Cluster {
 
     /// Starts all cosigners, and waits until they are ready and connected to each other.
     pub fn start_all(&mut self) {
+        self.start_all_as(&binary());
+    }
+
+    /// Like [`Self::start_all`], with another binary.
+    pub fn start_all_as(&mut self, program: &Path) {
         for id in self.ids() {
-            self.start(id);
+            self.start_as(id, program);
         }
         self.wait_all_ready();
         self.wait_peers_connected();

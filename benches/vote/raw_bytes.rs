@@ -11,6 +11,7 @@ use cosigner::types::{PublicKey, Signature, Verifier};
 use prost::Message as _;
 use support::cluster::{CHAIN, ClusterSpec};
 use support::mock_node::MockNode;
+use support::node::RETRY_INTERVAL;
 
 use crate::load::StopGuard;
 use crate::row::{Goal, Row, percentile};
@@ -31,6 +32,17 @@ struct RawClient {
     requests: u64,
 }
 
+/// Requests raw bytes back to back, over a connection that also carries votes.
+///
+/// CometBFT releases the connection while it waits to retry a request, so a vote waits only for an
+/// attempt that is in progress.
+struct Flood {
+    first_attempt: Instant,
+    next_attempt: Instant,
+    /// The latency of each signed request, with its retries.
+    took: Vec<Duration>,
+}
+
 pub(crate) fn measure(run: &mut Run) {
     let mut site = Site::start(ClusterSpec::new(2, 3).raw_bytes(&[1, 2, 3], "celestia"));
     let leader = site.leader();
@@ -42,8 +54,7 @@ pub(crate) fn measure(run: &mut Run) {
     paced(WARM_UP_HEIGHTS, || next_vote(node) + raw.ask(node, SMALL_BYTES));
     for size in [SMALL_BYTES, LARGE_BYTES] {
         let took = paced(run.heights, || raw.ask(node, size));
-        let row = Row::from_votes(format!("2-of-3, {size} raw bytes"), &took);
-        run.add(row.figure("p50", percentile(&took, 50), "ms", GOAL));
+        run.add(raw_row(format!("2-of-3, {size} raw bytes"), &took));
     }
 
     let alone = percentile(&paced(run.heights, || next_vote(node)), 50);
@@ -53,15 +64,14 @@ pub(crate) fn measure(run: &mut Run) {
             .figure("p50 / p50 alone", percentile(took, 50) / alone, "", Goal::Informational)
     };
 
-    // A node sends one request at a time, so a vote first waits for the raw request in progress.
+    let mut flood = Flood::new();
     let behind_raw_bytes = |_| {
         let due = Instant::now() + HEIGHT_INTERVAL;
-        while Instant::now() < due {
-            raw.ask(node, SMALL_BYTES);
-        }
+        flood.run_until(due, &mut raw, node);
         due.elapsed() + next_vote(node)
     };
     run.add(row("the same node", &(0..run.heights).map(behind_raw_bytes).collect::<Vec<_>>()));
+    run.add(raw_row(format!("2-of-3, {SMALL_BYTES} raw bytes, back to back"), &flood.took));
 
     let has_ended = AtomicBool::new(false);
     let took = thread::scope(|scope| {
@@ -76,6 +86,10 @@ pub(crate) fn measure(run: &mut Run) {
     run.add(row("another node", &took));
 }
 
+fn raw_row(name: String, took: &[Duration]) -> Row {
+    Row::from_votes(name, took).figure("p50", percentile(took, 50), "ms", GOAL)
+}
+
 /// Collects the latencies of requests with a pause between them.
 fn paced(count: i64, mut request: impl FnMut() -> Duration) -> Vec<Duration> {
     let after_pause = |_| {
@@ -86,8 +100,18 @@ fn paced(count: i64, mut request: impl FnMut() -> Duration) -> Vec<Duration> {
 }
 
 impl RawClient {
-    /// Returns the latency, which excludes the verification of the signature.
+    /// Returns the latency, which includes retries.
     fn ask(&mut self, node: &mut MockNode, size: usize) -> Duration {
+        let started = Instant::now();
+        self.ask_with(size, |request| Some(node.exchange(request))).unwrap() - started
+    }
+
+    /// Verifies the signature, and returns when it arrived. Returns `None` without a reply.
+    fn ask_with(
+        &mut self,
+        size: usize,
+        exchange: impl FnOnce(&Sum) -> Option<Sum>,
+    ) -> Option<Instant> {
         self.requests += 1;
         let request = SignBytesRequest {
             value: CHAIN.into(),
@@ -96,15 +120,39 @@ impl RawClient {
         };
         let encoded = request.encode_length_delimited_to_vec();
 
-        let started = Instant::now();
-        let reply = node.exchange(&Sum::SignBytesRequest(request));
-        let took = started.elapsed();
+        let reply = exchange(&Sum::SignBytesRequest(request))?;
+        let arrived = Instant::now();
 
         let Sum::SignBytesResponse(response) = reply else { panic!("{reply:?}") };
         assert_eq!(response.error, None);
         let signature = Signature::new(self.key.algorithm(), response.signature);
         let sign_bytes = [b"COMET::RAW_BYTES::SIGN".as_slice(), &encoded].concat();
         assert!(Verifier::new(&self.key).unwrap().accepts(&sign_bytes, &signature));
-        took
+        Some(arrived)
+    }
+}
+
+impl Flood {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { first_attempt: now, next_attempt: now, took: Vec::new() }
+    }
+
+    /// Returns when `due` has passed and the connection is free.
+    fn run_until(&mut self, due: Instant, raw: &mut RawClient, node: &mut MockNode) {
+        loop {
+            thread::sleep(self.next_attempt.min(due).saturating_duration_since(Instant::now()));
+            if Instant::now() >= due {
+                return;
+            }
+
+            match raw.ask_with(SMALL_BYTES, |request| node.exchange_once(request)) {
+                Some(arrived) => {
+                    self.took.push(arrived - self.first_attempt);
+                    self.first_attempt = Instant::now();
+                }
+                None => self.next_attempt = Instant::now() + RETRY_INTERVAL,
+            }
+        }
     }
 }

@@ -158,18 +158,22 @@ impl MockNode {
 
     /// Sends a raw request. Like CometBFT, retries after the zero-length message or a reset.
     pub fn exchange(&mut self, request: &Sum) -> Sum {
-        let node = &mut self.node;
-        self.runtime.block_on(async {
-            for _ in 0..MAX_ATTEMPTS {
-                match node.exchange(request.clone()).await {
-                    Ok(Some(reply)) => return reply,
-                    Ok(None) | Err(Fault::Io(_) | Fault::Framing(FramingError::Io(_))) => {}
-                    Err(fault) => panic!("{fault}"),
-                }
-                tokio::time::sleep(RETRY_INTERVAL).await;
+        for _ in 0..MAX_ATTEMPTS {
+            if let Some(reply) = self.exchange_once(request) {
+                return reply;
             }
-            panic!("no answer to {request:?}")
-        })
+            self.runtime.block_on(async { tokio::time::sleep(RETRY_INTERVAL).await });
+        }
+        panic!("no answer to {request:?}")
+    }
+
+    /// Sends a raw request once. Returns `None` if the node would retry it.
+    pub fn exchange_once(&mut self, request: &Sum) -> Option<Sum> {
+        match self.runtime.block_on(self.node.exchange(request.clone())) {
+            Ok(reply) => reply,
+            Err(Fault::Io(_) | Fault::Framing(FramingError::Io(_))) => None,
+            Err(fault) => panic!("{fault}"),
+        }
     }
 
     /// Sends a request once, and returns whether the node would retry it. A standalone signer then

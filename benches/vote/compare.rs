@@ -1,7 +1,7 @@
 //! Compares the vote latency, the throughput and the idle CPU time of several binaries in one run.
 //!
 //! Each binary runs its own clusters. They take short turns, so that a change in the machine's speed
-//! affects all of them alike.
+//! affects all of them alike. Their order rotates, so that none always starts or votes first.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -19,8 +19,12 @@ pub(crate) const MAX_RATIO: f64 = 1.1;
 
 const HEIGHTS_PER_TURN: i64 = 20;
 
-/// Two clusters of the same binary differ by a few percent, so each sample comes from several.
-const CLUSTERS_PER_BINARY: i64 = 5;
+/// Two clusters of the same binary differ noticeably, so each sample comes from many. With two
+/// or three binaries, each takes every place in the order equally often.
+const CLUSTERS_PER_BINARY: i64 = 12;
+
+/// Each takes several seconds.
+const THROUGHPUT_CLUSTERS: i64 = 6;
 
 /// A kind of cluster whose latency is compared.
 struct Size {
@@ -68,19 +72,19 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf], size: &Size) {
     let turns = (run.scaled_heights(slowdown) / CLUSTERS_PER_BINARY / HEIGHTS_PER_TURN).max(1);
     let mut samples: Vec<Votes> = binaries.iter().map(|_| Votes::default()).collect();
 
-    for _ in 0..CLUSTERS_PER_BINARY {
+    for round in 0..CLUSTERS_PER_BINARY {
         let mut sites = Vec::new();
-        for binary in binaries {
+        for (index, binary) in rotated(binaries, round) {
             let spec = ClusterSpec::new(t, n).made_by(binary).with_state_recovery();
             let mut site = Site::start(spec);
             pause_and_resume(&site.cluster, binary);
             site.votes(site.leader(), WARM_UP_HEIGHTS);
-            sites.push(site);
+            sites.push((index, site));
         }
 
         for _ in 0..turns {
-            for (site, sample) in sites.iter_mut().zip(&mut samples) {
-                sample.extend(site.votes(site.leader(), HEIGHTS_PER_TURN));
+            for (index, site) in &mut sites {
+                samples[*index].extend(site.votes(site.leader(), HEIGHTS_PER_TURN));
             }
         }
     }
@@ -98,9 +102,9 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf], size: &Size) {
 /// Adds one row per binary, with its mean throughput relative to the first binary.
 fn measure_throughput(run: &mut Run, binaries: &[PathBuf]) {
     let mut rates = vec![0.0; binaries.len()];
-    for _ in 0..CLUSTERS_PER_BINARY {
-        for (binary, rate) in binaries.iter().zip(&mut rates) {
-            *rate += many::throughput(binary) / CLUSTERS_PER_BINARY as f64;
+    for round in 0..THROUGHPUT_CLUSTERS {
+        for (index, binary) in rotated(binaries, round) {
+            rates[index] += many::throughput(binary) / THROUGHPUT_CLUSTERS as f64;
         }
     }
 
@@ -111,6 +115,11 @@ fn measure_throughput(run: &mut Run, binaries: &[PathBuf]) {
             .figure("rate of the first / rate", rates[0] / rate, "", goal);
         run.add(row);
     }
+}
+
+/// The binaries with their indices, in the order of this round.
+fn rotated(binaries: &[PathBuf], round: i64) -> impl Iterator<Item = (usize, &PathBuf)> {
+    binaries.iter().enumerate().cycle().skip(round as usize).take(binaries.len())
 }
 
 /// Gives the key a stored ledger, so that the latency includes writing it with each vote.

@@ -27,8 +27,11 @@ fn run(command: &mut Command) -> String {
 }
 
 /// A `cargo` command with a persistent target directory, so that dependencies are reused.
+///
+/// It is the one in `PATH`, as for a user. Unless rustup starts Cargo, a dependency's
+/// `rust-toolchain.toml` would choose that dependency's compiler.
 fn cargo(arguments: &[&str]) -> Command {
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = Command::new("cargo");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
     cargo.args(arguments).current_dir(root()).env("CARGO_TARGET_DIR", target.join("installed"));
     cargo

@@ -160,7 +160,7 @@ impl Scratch {
     }
 
     fn build_test_binaries(&mut self, files: &BTreeSet<&str>) {
-        let mut cargo = Command::new(env!("CARGO"));
+        let mut cargo = Command::new("cargo");
         cargo.args(["test", "--locked", "--no-run", "--target-dir"]).arg(&self.target);
         if self.profile_dir != "debug" {
             cargo.args(["--profile", &self.profile_dir]);

@@ -1,7 +1,7 @@
 //! Disables the guards one at a time, and checks that their tests fail.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::list::{Edit, Guard, Test, guards};
 use super::scratch::{Scratch, TestRun};
@@ -9,6 +9,17 @@ use super::scratch::{Scratch, TestRun};
 /// The variable that selects guards by name or part of a name. If it is unset, all guards are
 /// tried.
 const FILTER_VARIABLE: &str = "COSIGNER_GUARDS";
+
+/// The limit on the run with all guards enabled, which has dozens of tests from one file.
+const BASELINE_TIMEOUT: Duration = Duration::from_mins(20);
+
+/// Tests that hang without their guard count as failed. Slow tests must not, so they get this many
+/// times as long as their file took with all guards.
+const MAX_SLOWDOWN: u32 = 4;
+const MIN_HANG_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// For each file, the time after which its tests are considered to hang.
+type HangTimeouts<'g> = BTreeMap<&'g str, Duration>;
 
 fn by_file<'t>(tests: impl IntoIterator<Item = &'t Test>) -> BTreeMap<&'t str, Vec<&'t Test>> {
     let mut files: BTreeMap<&str, Vec<&Test>> = BTreeMap::new();
@@ -28,23 +39,32 @@ fn selected_guards() -> Vec<Guard> {
 }
 
 /// Asserts that the tests pass with all guards enabled. Otherwise, a failure would prove nothing.
-fn assert_baseline_passes(scratch: &Scratch, guards: &[Guard]) {
+fn run_baseline<'g>(scratch: &Scratch, guards: &'g [Guard]) -> HangTimeouts<'g> {
     let all: BTreeSet<&Test> = guards.iter().flat_map(|guard| &guard.tests).collect();
+    let mut timeouts = HangTimeouts::new();
     for (file, tests) in by_file(all) {
-        let TestRun { failed, aborted } = scratch.run(file, &tests, None);
+        let started_at = Instant::now();
+        let TestRun { failed, aborted } = scratch.run(file, &tests, None, BASELINE_TIMEOUT);
         assert!(
             aborted.is_none() && failed.is_empty(),
             "tests fail with all guards enabled: {failed:?} {aborted:?}"
         );
+        timeouts.insert(file, MIN_HANG_TIMEOUT.max(started_at.elapsed() * MAX_SLOWDOWN));
     }
+    timeouts
 }
 
 /// Runs a guard's tests with the guard disabled. Returns the tests that detect this, or, as the
 /// error, those that still pass.
-fn run_without_guard(scratch: &Scratch, guard: &Guard) -> Result<String, String> {
+fn run_without_guard(
+    scratch: &Scratch,
+    guard: &Guard,
+    timeouts: &HangTimeouts,
+) -> Result<String, String> {
     let mut detected_by = Vec::new();
     for (file, tests) in by_file(&guard.tests) {
-        let TestRun { failed, aborted } = scratch.run(file, &tests, Some(&guard.name));
+        let TestRun { failed, aborted } =
+            scratch.run(file, &tests, Some(&guard.name), timeouts[file]);
         let names: BTreeSet<&str> = tests.iter().map(|test| test.name.as_str()).collect();
         let passing: Vec<&str> =
             names.iter().copied().filter(|name| !failed.contains(*name)).collect();
@@ -80,13 +100,13 @@ fn disabling_any_guard_fails_its_tests() {
     let scratch = Scratch::build(&guards);
 
     println!("built after {} s; with all guards:", started_at.elapsed().as_secs());
-    assert_baseline_passes(&scratch, &guards);
+    let timeouts = run_baseline(&scratch, &guards);
     println!("all tests pass\n");
 
     let mut survived = 0;
     for guard in &guards {
         let Guard { name, keeps, what, .. } = guard;
-        match run_without_guard(&scratch, guard) {
+        match run_without_guard(&scratch, guard, &timeouts) {
             Ok(tests) => println!("{keeps:<5} {name:<34} killed by {tests}"),
             Err(passing) => {
                 survived += 1;

@@ -17,10 +17,6 @@ use support::code::root;
 
 /// The build takes minutes even on an idle machine.
 const BUILD_TIMEOUT: Duration = Duration::from_mins(40);
-/// Tests that hang without their guard count as failed after this time.
-const RUN_TIMEOUT: Duration = Duration::from_mins(2);
-/// The limit on the run with all guards enabled, which has dozens of tests from one file.
-const BASELINE_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// The variable that names the disabled guard, or several joined by `+`. It has no `COSIGNER_`
 /// prefix, because the tests hide such variables from the processes that they start.
@@ -190,25 +186,36 @@ impl Scratch {
 
     /// Runs tests from one file, with the `disabled` guard switched off, or with all guards if it
     /// is `None`. `file` is `lib` for unit tests, or the name of a file of process tests.
-    pub fn run(&self, file: &str, tests: &[&Test], disabled: Option<&str>) -> TestRun {
+    pub fn run(
+        &self,
+        file: &str,
+        tests: &[&Test],
+        disabled: Option<&str>,
+        timeout: Duration,
+    ) -> TestRun {
         let mut combined = TestRun { failed: BTreeSet::new(), aborted: None };
         // Each crate has a test binary named `lib`.
         for (_, binary) in self.binaries.iter().filter(|(name, _)| name == binary_of(file)) {
-            let TestRun { failed, aborted } = self.run_binary(binary, tests, disabled);
+            let TestRun { failed, aborted } = self.run_binary(binary, tests, disabled, timeout);
             combined.failed.extend(failed);
             combined.aborted = combined.aborted.or(aborted);
         }
         combined
     }
 
-    fn run_binary(&self, program: &Path, tests: &[&Test], disabled: Option<&str>) -> TestRun {
+    fn run_binary(
+        &self,
+        program: &Path,
+        tests: &[&Test],
+        disabled: Option<&str>,
+        timeout: Duration,
+    ) -> TestRun {
         let mut program = Command::new(program);
         program.args(tests.iter().map(|test| &test.name));
         match disabled {
             Some(guard) => program.env(DISABLED_GUARD_VARIABLE, guard),
             None => program.env_remove(DISABLED_GUARD_VARIABLE),
         };
-        let timeout = if disabled.is_some() { RUN_TIMEOUT } else { BASELINE_TIMEOUT };
         let (exit_status, output) = self.run_bounded(program, timeout);
 
         let failed = output.lines().filter_map(|line| line.strip_suffix(" ... FAILED"));

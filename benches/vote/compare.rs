@@ -23,7 +23,7 @@ const HEIGHTS_PER_TURN: i64 = 20;
 /// or three binaries, each takes every place in the order equally often.
 const CLUSTERS_PER_BINARY: i64 = 12;
 
-/// Each takes several seconds.
+/// Fewer than for the latency, because each cluster is measured for several seconds.
 const THROUGHPUT_CLUSTERS: i64 = 6;
 
 /// A kind of cluster whose latency is compared.

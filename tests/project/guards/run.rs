@@ -13,8 +13,8 @@ const FILTER_VARIABLE: &str = "COSIGNER_GUARDS";
 /// The limit on the run with all guards enabled, which has dozens of tests from one file.
 const BASELINE_TIMEOUT: Duration = Duration::from_mins(20);
 
-/// Tests that hang without their guard count as failed. Slow tests must not, so they get this many
-/// times as long as their file took with all guards.
+/// Tests that hang without their guard count as failed. To tell slow tests from hung ones, the
+/// timeout is this multiple of the time that their file took with all guards enabled.
 const MAX_SLOWDOWN: u32 = 4;
 const MIN_HANG_TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -39,6 +39,7 @@ fn selected_guards() -> Vec<Guard> {
 }
 
 /// Asserts that the tests pass with all guards enabled. Otherwise, a failure would prove nothing.
+/// Derives the hang timeouts from how long they take.
 fn run_baseline<'g>(scratch: &Scratch, guards: &'g [Guard]) -> HangTimeouts<'g> {
     let all: BTreeSet<&Test> = guards.iter().flat_map(|guard| &guard.tests).collect();
     let mut timeouts = HangTimeouts::new();

@@ -156,6 +156,7 @@ impl Scratch {
     }
 
     fn build_test_binaries(&mut self, files: &BTreeSet<&str>) {
+        // Go through rustup, so that a dependency's `rust-toolchain.toml` cannot choose the compiler.
         let mut cargo = Command::new("cargo");
         cargo.args(["test", "--locked", "--no-run", "--target-dir"]).arg(&self.target);
         if self.profile_dir != "debug" {

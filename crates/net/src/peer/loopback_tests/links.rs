@@ -87,8 +87,9 @@ async fn mismatch(one: Setup, two: Setup, network: &mut TestNetwork) -> (String,
     let mut server = network.start_with(two);
     let (events, mut dialer_events) = sink();
     let dialer = dialer(&one, 2);
-    let reason =
-        dial::connect_once(&dialer, &one, &events, &mut ConnectionLog::default()).await.unwrap();
+    let mut log = ConnectionLog::default();
+    let closed = timeout(TEST_TIMEOUT, dial::connect_once(&dialer, &one, &events, &mut log));
+    let reason = closed.await.expect("the link was accepted").unwrap();
     let CloseReason::Handshake(text) = reason else { panic!("expected a mismatch: {reason:?}") };
 
     let first = vec![wire::encode_hello(&one.hello)];

@@ -103,6 +103,13 @@ const RARE_OPERATIONS_SEEDS: [u64; 5] = [
     500_006_003_552,
 ];
 
+const RARE_SEEDS: [u64; 2] = [
+    // A cosigner gets the node for the second time, with a dead entry in the backlog.
+    395_194_961_738,
+    // A cosigner gets the node at a precommit, with a dead entry in the backlog.
+    395_194_961_976,
+];
+
 const RARE_PLAYBOOK_SEEDS: [u64; 3] = [
     // A member restarts between two exports.
     1_000_000_200_194,
@@ -131,7 +138,7 @@ fn no_schedule_breaks_a_promise() {
         return;
     }
 
-    run_family(0, 1, &[]);
+    run_family(0, 1, &RARE_SEEDS);
 }
 
 /// Runs a family's share of the schedules. A run that is shorter than CI's omits the rare seeds.

@@ -9,6 +9,7 @@
 //! Placement never decides what is signed. Wrong or missing reports can only make votes slower.
 
 mod backlog;
+mod block_clock;
 mod costs;
 pub(crate) mod handover;
 mod hysteresis;
@@ -20,7 +21,7 @@ mod survey;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cosigner_core::types::{ChainId, Height, MemberId};
+use cosigner_core::types::{ChainId, MemberId};
 
 use crate::log::info;
 use crate::protocol::{ChainReport, Delays, Message, NodeId, PlacementReport};
@@ -45,27 +46,8 @@ pub(crate) struct Placement {
     peers: BTreeMap<MemberId, PeerReport>,
     /// This cosigner's nodes, by chain and address.
     nodes: BTreeMap<ChainId, BTreeMap<String, Node>>,
-    block_clocks: BTreeMap<ChainId, BlockClock>,
     leadership: Leadership,
     early_tick: Option<Instant>,
-}
-
-/// Measures a chain's block interval from the heights that were signed.
-struct BlockClock {
-    height: Height,
-    /// `None` for the first height, which may have begun long before this cosigner got the node.
-    began: Option<Instant>,
-    interval: Option<Duration>,
-}
-
-impl BlockClock {
-    fn observe(&mut self, height: Height, now: Instant) {
-        if height > self.height {
-            let latest = self.began.map(|began| now.saturating_duration_since(began));
-            let interval = latest.map(|latest| (self.interval.unwrap_or(latest) * 3 + latest) / 4);
-            *self = Self { height, began: Some(now), interval };
-        }
-    }
 }
 
 impl Placement {
@@ -92,14 +74,10 @@ impl Placement {
     }
 
     pub(crate) fn on_request(&mut self, cx: &Context, chain: &ChainId) {
-        // Time the blocks by the highest signature, because the request's own height has not been
-        // checked yet.
-        let Some(settled) = cx.coordinator.settled(chain) else { return };
-        let height = settled.fields().hrs().height;
-        if let Some(clock) = self.block_clocks.get_mut(chain) {
-            return clock.observe(height, cx.now);
+        let signed = cx.coordinator.settled(chain).map(|settled| settled.fields().hrs().height);
+        for node in self.nodes.get_mut(chain).into_iter().flat_map(BTreeMap::values_mut) {
+            node.on_request(signed, cx.now);
         }
-        self.block_clocks.insert(chain.clone(), BlockClock { height, began: None, interval: None });
     }
 
     pub(crate) fn on_link_down(&mut self, member: MemberId, now: Instant) {
@@ -276,12 +254,10 @@ impl Placement {
         let mut is_waiting = false;
         for (chain, nodes) in &mut self.nodes {
             let is_only = nodes.len() == 1;
-            let block_interval = self.block_clocks.get(chain).and_then(|clock| clock.interval);
             for (address, node) in nodes {
                 let id = NodeId::from_address(address);
                 let local = LocalNode { chain, id, is_only };
-                let situation =
-                    Situation { node: local, peers: &peers, block_interval, now: cx.now };
+                let situation = Situation { node: local, peers: &peers, now: cx.now };
 
                 if let Some(to) = node.plan(moves.get(&(chain.clone(), id)).copied(), &situation) {
                     info!(%chain, validator = %address, to = %to.successor,
@@ -348,22 +324,4 @@ fn can_coordinate(cx: &Context, chain: &ChainId) -> bool {
         && is_below_ceiling
         && cx.is_key_ready(chain)
         && !cx.participant.has_stopped(chain)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn block_interval_leaves_out_the_partly_seen_first_height() {
-        let (height, start) = (|number| Height::new(number).unwrap(), Instant::now());
-        let mut clock = BlockClock { height: height(23), began: None, interval: None };
-
-        clock.observe(height(24), start + Duration::from_secs(1));
-        assert_eq!(clock.interval, None);
-
-        clock.observe(height(24), start + Duration::from_secs(6));
-        clock.observe(height(25), start + Duration::from_secs(7));
-        assert_eq!(clock.interval, Some(Duration::from_secs(6)));
-    }
 }

@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cosigner_core::types::MemberId;
+use cosigner_core::types::{Height, MemberId};
 
 use super::backlog::{Backlog, Obstacle, may_be_ahead, standbys_ahead, waiting_since};
+use super::block_clock::BlockClock;
 use super::costs::Move;
 use super::hysteresis::{Hysteresis, MOVE_BACKOFF};
 use super::survey::{LocalNode, MAX_REPORT_AGE, PeerReport};
@@ -59,6 +60,7 @@ pub(super) struct Node {
 
 struct Connection {
     backlog: Backlog,
+    blocks: BlockClock,
     distance: Duration,
     is_accepted: bool,
     is_relay: bool,
@@ -77,7 +79,6 @@ pub(super) struct Situation<'s> {
     pub(super) node: LocalNode<'s>,
     /// Every other member, with its last report if there is one.
     pub(super) peers: &'s BTreeMap<MemberId, Option<&'s PeerReport>>,
-    pub(super) block_interval: Option<Duration>,
     pub(super) now: Instant,
 }
 
@@ -89,6 +90,7 @@ impl Node {
                 self.holders.cancel();
                 self.connection = Some(Connection {
                     backlog: Backlog::new(now),
+                    blocks: BlockClock::default(),
                     distance,
                     is_accepted: false,
                     is_relay: false,
@@ -116,6 +118,13 @@ impl Node {
                     self.lost = unconfirmed.or(self.lost);
                 }
             },
+        }
+    }
+
+    /// Records a request from one of the chain's nodes. `signed` is the highest signed height.
+    pub(super) fn on_request(&mut self, signed: Option<Height>, now: Instant) {
+        if let Some(connection) = self.connection.as_mut().filter(|held| held.is_accepted) {
+            connection.blocks.on_request(signed, now);
         }
     }
 
@@ -165,7 +174,7 @@ impl Node {
 
     /// Takes the next step towards `wanted`. Returns the move if the connection should be closed now.
     pub(super) fn plan(&mut self, wanted: Option<Move>, situation: &Situation<'_>) -> Option<Move> {
-        let Situation { node, peers, block_interval, now } = situation;
+        let Situation { node, peers, now } = situation;
         let is_paused = self.handovers.is_paused(*now);
         let is_due = self.holders.allows(wanted.map(|to| to.successor), *now);
         let connection = self.movable()?;
@@ -190,6 +199,7 @@ impl Node {
         let Move { successor, cost, successor_cost } = to;
         // An obstacle means that the handover could stall the node once. Accept that risk if votes
         // are already so slow that they are being lost.
+        let block_interval = connection.blocks.interval();
         let is_losing = is_clear_gain(cost, successor_cost)
             && block_interval.is_some_and(|interval| cost > interval / LOSING_INTERVAL_DIVISOR);
         if !is_losing

@@ -277,6 +277,24 @@ fn holder_leaves_despite_a_dead_entry_if_votes_are_too_slow_for_the_chain() {
 }
 
 #[test]
+fn holder_does_not_reuse_the_block_interval_of_an_earlier_connection() {
+    let mut sites = Sites::new(3, &[3]);
+    for _ in 0..4 {
+        sites.vote(3);
+    }
+
+    for member in [3, 2, 1] {
+        sites.dial(member, NODE);
+        sites.run(1);
+    }
+    sites.event(2, NODE, NodeEvent::Closed);
+    sites.event(3, NODE, NodeEvent::Accepted);
+    sites.run(10);
+    assert!(sites.cosigner(3).left.is_empty());
+    assert_eq!(sites.obstacle(3), Some(Obstacle::DeadEntry(id(2))));
+}
+
+#[test]
 fn starved_holder_gives_up_the_node() {
     let mut sites = Sites::new(1, &[1, 2, 3]);
     sites.run(8);

@@ -103,11 +103,13 @@ const RARE_OPERATIONS_SEEDS: [u64; 5] = [
     500_006_003_552,
 ];
 
-const RARE_SEEDS: [u64; 2] = [
+const RARE_SEEDS: [u64; 3] = [
     // A cosigner gets the node for the second time, with a dead entry in the backlog.
     395_194_961_738,
     // A cosigner gets the node at a precommit, with a dead entry in the backlog.
     395_194_961_976,
+    // A relay briefly changes its primary, soon after leadership has returned.
+    395_194_965_230,
 ];
 
 const RARE_PLAYBOOK_SEEDS: [u64; 3] = [

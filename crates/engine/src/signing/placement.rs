@@ -146,7 +146,7 @@ impl Placement {
     fn adopt_assignments(&mut self, cx: &mut Context, leader: MemberId) {
         let chains = self.peers.get(&leader).into_iter().flat_map(|peer| &peer.report.chains);
         let assigned = chains.filter_map(|(chain, report)| Some((chain.clone(), report.assigned?)));
-        self.leadership.assigned = assigned.collect();
+        self.leadership.adopt(assigned.collect(), cx.now);
         self.route_assigned_chains(cx);
     }
 

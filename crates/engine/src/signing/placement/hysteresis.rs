@@ -33,6 +33,13 @@ impl Hysteresis {
         self.last_in_role.insert(member, now);
     }
 
+    /// Remembers a move if it is a return.
+    pub(super) fn record_move(&mut self, to: MemberId, now: Instant) {
+        if self.is_return(to, now) {
+            self.last_return = Some((to, now));
+        }
+    }
+
     pub(super) const fn cancel(&mut self) {
         self.wanted_since = None;
     }
@@ -45,13 +52,14 @@ impl Hysteresis {
     }
 
     fn allows_return(&mut self, to: MemberId, now: Instant) -> bool {
+        self.record_move(to, now);
+        self.is_return(to, now)
+    }
+
+    fn is_return(&self, to: MemberId, now: Instant) -> bool {
         let is_recent = |at: &Instant| now < *at + RETURN_PERIOD;
         let is_reversal = self.last_return.is_some_and(|(last, at)| last != to && is_recent(&at));
-        let is_return = !is_reversal && self.last_in_role.get(&to).is_some_and(is_recent);
-        if is_return {
-            self.last_return = Some((to, now));
-        }
-        is_return
+        !is_reversal && self.last_in_role.get(&to).is_some_and(is_recent)
     }
 }
 

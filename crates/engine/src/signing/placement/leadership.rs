@@ -38,6 +38,17 @@ impl Leadership {
         self.coordinators.values_mut().chain([&mut self.leader]).for_each(Hysteresis::cancel);
     }
 
+    /// Copies the leader's assignments. A follower records their moves, so that as the next leader
+    /// it does not reverse a return without confirmation.
+    pub(super) fn adopt(&mut self, assigned: BTreeMap<ChainId, MemberId>, now: Instant) {
+        for (chain, &coordinator) in &assigned {
+            if self.assigned.get(chain) != Some(&coordinator) {
+                self.coordinators.entry(chain.clone()).or_default().record_move(coordinator, now);
+            }
+        }
+        self.assigned = assigned;
+    }
+
     /// Followers record the coordinators too, so that a new leader knows whom it has displaced.
     pub(super) fn record_coordinator(&mut self, chain: &ChainId, leader: MemberId, now: Instant) {
         let coordinator = self.assigned.get(chain).copied().unwrap_or(leader);
@@ -83,5 +94,27 @@ impl Leadership {
         let (successor, _) = chain_counts.into_iter().max_by_key(|(_, count)| *count)?;
         self.transfers.record_failure(MOVE_BACKOFF, now);
         Some(successor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_leader_needs_confirmation_to_reverse_the_return_that_its_predecessor_made() {
+        let [me, predecessor] = [1, 2].map(|id| MemberId::new(id).unwrap());
+        let chain = ChainId::new("test-1").unwrap();
+        let with = |coordinator| BTreeMap::from([(chain.clone(), coordinator)]);
+        let (mut leadership, now) = (Leadership::default(), Instant::now());
+        leadership.record_coordinator(&chain, me, now);
+        leadership.record_coordinator(&chain, predecessor, now);
+        leadership.adopt(with(me), now);
+
+        leadership.plan(me, &with(predecessor), now);
+        assert_eq!(leadership.assigned, BTreeMap::new());
+
+        leadership.plan(me, &with(predecessor), now + Duration::from_secs(2));
+        assert_eq!(leadership.assigned, with(predecessor));
     }
 }

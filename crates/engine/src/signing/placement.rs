@@ -74,7 +74,10 @@ impl Placement {
     }
 
     pub(crate) fn on_request(&mut self, cx: &Context, chain: &ChainId) {
-        let signed = cx.coordinator.settled(chain).map(|settled| settled.fields().hrs().height);
+        // Time the blocks by the highest signature, because the request's own height has not been
+        // checked yet.
+        let Some(settled) = cx.coordinator.settled(chain) else { return };
+        let signed = settled.fields().hrs().height;
         for node in self.nodes.get_mut(chain).into_iter().flat_map(BTreeMap::values_mut) {
             node.on_request(signed, cx.now);
         }

@@ -1,35 +1,36 @@
-//! Measures a chain's block interval on one connection to a node.
+//! Measures a chain's block interval from the heights that are signed while a node is using a
+//! connection.
 //!
-//! A request's own height has not been checked yet, so the clock watches the highest signature
-//! instead. If that has risen between two requests, the earlier request began the new height.
+//! A new height shows only at the next request, which can be up to a block later. One sample can
+//! therefore be as short as the gap between two votes, but two in a row cannot.
 
-use std::mem;
 use std::time::{Duration, Instant};
 
 use cosigner_core::types::Height;
 
 #[derive(Default)]
 pub(super) struct BlockClock {
-    /// When the last request arrived, and the highest signed height at that time.
-    last_request: Option<(Instant, Option<Height>)>,
-    /// The first height is not timed, because it may have begun long before the node accepted the
-    /// connection.
-    is_past_first_height: bool,
-    height_began: Option<Instant>,
+    height: Option<Height>,
+    /// `None` for the first height, which may have begun long before this cosigner got the node.
+    began: Option<Instant>,
+    last_sample: Option<Duration>,
     interval: Option<Duration>,
 }
 
 impl BlockClock {
-    pub(super) fn on_request(&mut self, signed: Option<Height>, now: Instant) {
-        let Some((asked, signed_before)) = self.last_request.replace((now, signed)) else { return };
-        if signed <= signed_before || !mem::replace(&mut self.is_past_first_height, true) {
+    pub(super) fn observe(&mut self, signed: Height, now: Instant) {
+        if signed <= *self.height.get_or_insert(signed) {
             return;
         }
+        self.height = Some(signed);
+        let Some(began) = self.began.replace(now) else { return };
 
-        if let Some(began) = self.height_began.replace(asked) {
-            let latest = asked.saturating_duration_since(began);
-            self.interval = Some((self.interval.unwrap_or(latest) * 3 + latest) / 4);
-        }
+        let sample = now.saturating_duration_since(began);
+        let previous = self.last_sample.replace(sample);
+        self.interval = match self.interval {
+            Some(interval) => Some((interval * 3 + sample) / 4),
+            None => previous.map(|previous| previous.max(sample)),
+        };
     }
 
     pub(super) const fn interval(&self) -> Option<Duration> {
@@ -46,13 +47,13 @@ mod tests {
     fn interval_after(requests: &[(u64, i64)]) -> Option<u64> {
         let (mut clock, start) = (BlockClock::default(), Instant::now());
         for &(second, signed) in requests {
-            clock.on_request(Height::new(signed).ok(), start + Duration::from_secs(second));
+            clock.observe(Height::new(signed).unwrap(), start + Duration::from_secs(second));
         }
         clock.interval().map(|interval| interval.as_secs())
     }
 
     #[test]
-    fn first_height_is_not_timed() {
+    fn gap_between_two_votes_is_not_taken_for_the_interval() {
         // The connection begins with the late precommit of height 24.
         let requests = [(0, 23), (2, 24), (3, 25), (8, 25), (9, 26)];
         assert_eq!(interval_after(&requests[..4]), None);
@@ -60,9 +61,9 @@ mod tests {
     }
 
     #[test]
-    fn lost_prevote_does_not_make_the_gap_between_two_votes_an_interval() {
+    fn short_second_sample_does_not_lower_the_first_estimate() {
         // The prevote of height 25 fails, so its signature is first seen at height 26.
         let requests = [(0, 23), (1, 24), (6, 24), (7, 24), (12, 25), (13, 26)];
-        assert_eq!(interval_after(&requests), Some(5));
+        assert_eq!(interval_after(&requests), Some(11));
     }
 }

@@ -122,9 +122,9 @@ impl Node {
     }
 
     /// Records a request from one of the chain's nodes. `signed` is the highest signed height.
-    pub(super) fn on_request(&mut self, signed: Option<Height>, now: Instant) {
+    pub(super) fn on_request(&mut self, signed: Height, now: Instant) {
         if let Some(connection) = self.connection.as_mut().filter(|held| held.is_accepted) {
-            connection.blocks.on_request(signed, now);
+            connection.blocks.observe(signed, now);
         }
     }
 

@@ -38,12 +38,15 @@ impl Leadership {
         self.coordinators.values_mut().chain([&mut self.leader]).for_each(Hysteresis::cancel);
     }
 
-    /// Copies the leader's assignments. A follower records their moves, so that as the next leader
-    /// it does not reverse a return without confirmation.
+    /// Copies the leader's assignments. A follower notes which new ones are returns, so that as the
+    /// next leader it needs confirmation to reverse them.
     pub(super) fn adopt(&mut self, assigned: BTreeMap<ChainId, MemberId>, now: Instant) {
         for (chain, &coordinator) in &assigned {
-            if self.assigned.get(chain) != Some(&coordinator) {
-                self.coordinators.entry(chain.clone()).or_default().record_move(coordinator, now);
+            // A report may name any chain, so it must not add entries.
+            if self.assigned.get(chain) != Some(&coordinator)
+                && let Some(hysteresis) = self.coordinators.get_mut(chain)
+            {
+                hysteresis.record_move(coordinator, now);
             }
         }
         self.assigned = assigned;
@@ -116,5 +119,14 @@ mod tests {
 
         leadership.plan(me, &with(predecessor), now + Duration::from_secs(2));
         assert_eq!(leadership.assigned, with(predecessor));
+    }
+
+    #[test]
+    fn assignments_of_unknown_chains_are_not_kept() {
+        let mut leadership = Leadership::default();
+        let unknown = (ChainId::new("unknown-1").unwrap(), MemberId::new(1).unwrap());
+        leadership.adopt(BTreeMap::from([unknown]), Instant::now());
+        leadership.adopt(BTreeMap::new(), Instant::now());
+        assert!(leadership.coordinators.is_empty() && leadership.assigned.is_empty());
     }
 }

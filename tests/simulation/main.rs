@@ -104,7 +104,7 @@ const RARE_OPERATIONS_SEEDS: [u64; 5] = [
 ];
 
 const RARE_SEEDS: [u64; 3] = [
-    // A cosigner gets the node for the second time, with a dead entry in the backlog.
+    // A cosigner that served a request long ago gets the node, with a dead entry in the backlog.
     395_194_961_738,
     // A cosigner gets the node at a precommit, with a dead entry in the backlog.
     395_194_961_976,

@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn short_second_sample_does_not_lower_the_first_estimate() {
-        // The prevote of height 25 fails, so its signature is first seen at height 26.
+        // The prevote of height 25 fails, so that height first shows at the next prevote.
         let requests = [(0, 23), (1, 24), (6, 24), (7, 24), (12, 25), (13, 26)];
         assert_eq!(interval_after(&requests), Some(11));
     }

@@ -279,7 +279,7 @@ fn holder_leaves_despite_a_dead_entry_if_votes_are_too_slow_for_the_chain() {
 #[test]
 fn holder_does_not_reuse_the_block_interval_of_an_earlier_connection() {
     let mut sites = Sites::new(3, &[3]);
-    for _ in 0..4 {
+    for _ in 0..8 {
         sites.vote(3);
     }
 

@@ -4,13 +4,16 @@
 use cosigner::types::MemberId;
 
 use super::home::Home;
-use super::plan::{FaultKind, MS};
+use super::plan::{FaultKind, MS, Micros};
 use super::world::{Pid, QueuedEvent, World};
 
 /// The limit on backups taken at random times.
 const MAX_BACKUPS: usize = 16;
 /// The limit on cloned disks in one schedule.
 const MAX_CLONES: usize = 2;
+
+/// How long a process may take to learn of a new leader.
+pub const MAX_ELECTION_NEWS_DELAY: Micros = 200 * MS;
 
 impl World {
     pub fn inject_fault(&mut self) {
@@ -203,7 +206,7 @@ impl World {
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             // Some processes learn of the new leader late, and some never do.
             if self.faults_ended || self.rng.per_mille(800) {
-                let delay = self.rng.below(200 * MS);
+                let delay = self.rng.below(MAX_ELECTION_NEWS_DELAY);
                 self.after(delay, QueuedEvent::Leader { pid, leader });
             }
         }

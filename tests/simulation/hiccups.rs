@@ -3,6 +3,7 @@
 
 use cosigner::types::MemberId;
 
+use super::faults::MAX_ELECTION_NEWS_DELAY;
 use super::plan::{MS, Micros, SECOND};
 use super::world::World;
 
@@ -34,6 +35,8 @@ pub struct Hiccups {
     until: Micros,
     stalled_machine: Option<usize>,
     paused_machine: Option<usize>,
+    /// When placement last transferred leadership.
+    transferred_at: Option<Micros>,
 }
 
 impl World {
@@ -71,6 +74,10 @@ impl World {
         }
     }
 
+    pub const fn note_transfer(&mut self) {
+        self.hiccups.transferred_at = Some(self.now);
+    }
+
     pub fn check_route(&mut self, took: Micros) {
         if self.hiccups.fast_from.is_none_or(|from| self.now - took < from) {
             return;
@@ -79,8 +86,13 @@ impl World {
         // The holder and the coordinator may each be 5 % plus 2 ms worse than the best, and jitter
         // can hide a further 10 %.
         let (best, _) = self.best_route();
+        let route = best + best / 5 + 4 * MS;
         let work = WRITE_TIME + if self.plan.key_setup.is_whole() { KEY_TIME } else { 0 };
-        if took > best + best / 5 + 4 * MS + work {
+
+        // A new leader collects its peers' watermarks, and a vote that arrives meanwhile waits.
+        let collected = self.hiccups.transferred_at.map(|at| at + MAX_ELECTION_NEWS_DELAY + route);
+        let wait = collected.unwrap_or(0).saturating_sub(self.now - took).min(route);
+        if took > wait + route + work {
             let (took, best) = (took / MS, best / MS);
             let property = format!("votes take the best route ({took} ms instead of {best} ms)");
             return self.report_violation(property, None);

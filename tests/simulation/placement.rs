@@ -49,6 +49,7 @@ impl World {
         if is_leader && is_reachable {
             self.stats.leader_transfers += 1;
             self.note_move();
+            self.note_transfer();
             self.elect(Some(to));
         }
     }

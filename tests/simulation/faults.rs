@@ -264,7 +264,7 @@ impl World {
 
     /// Whether the member has exactly one process, which has completed a state recovery that
     /// started after `since`.
-    fn has_recovered(&self, member: MemberId, since: super::plan::Micros) -> bool {
+    fn has_recovered(&self, member: MemberId, since: Micros) -> bool {
         let mut running = self.processes.values().filter(|process| process.member == member);
         let seats = self.seats.iter().filter(|seat| seat.member == member && !seat.is_destroyed);
         let starting = seats.clone().any(|seat| seat.starting);

@@ -38,6 +38,9 @@ pub struct Adversary {
     /// The commitments that it has received from each peer.
     commitments: BTreeMap<MemberId, Vec<RawCommitment>>,
     incarnations: BTreeMap<MemberId, Incarnation>,
+    /// Whether it has forged a later incarnation of itself. A peer that believed that no longer asks
+    /// it for shares.
+    pub has_superseded_itself: bool,
     received: Vec<Message>,
     is_disabled: bool,
 }
@@ -49,6 +52,7 @@ impl Adversary {
             tamper_per_mille: rng.between(20, 500),
             commitments: BTreeMap::new(),
             incarnations: BTreeMap::new(),
+            has_superseded_itself: false,
             received: Vec::new(),
             is_disabled: false,
         }
@@ -123,6 +127,7 @@ impl World {
                 // A status announcement: forge the incarnation, and whether the disk is current.
                 let number = standing.incarnation.number + self.rng.below(3) - self.rng.below(2);
                 let incarnation = self.rng.incarnation(number);
+                self.adversary.has_superseded_itself |= incarnation > standing.incarnation;
                 Message::Standing(Standing {
                     incarnation,
                     state_current: self.rng.per_mille(700),

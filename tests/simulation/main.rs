@@ -103,7 +103,7 @@ const RARE_OPERATIONS_SEEDS: [u64; 5] = [
     500_006_003_552,
 ];
 
-const RARE_SEEDS: [u64; 4] = [
+const RARE_SEEDS: [u64; 5] = [
     // A cosigner that served a request long ago gets the node, with a dead entry in the backlog.
     395_194_961_738,
     // A cosigner gets the node at a precommit, with a dead entry in the backlog.
@@ -112,6 +112,8 @@ const RARE_SEEDS: [u64; 4] = [
     395_194_965_230,
     // A vote arrives while a new leader is collecting the watermarks.
     395_247_722_916,
+    // A malicious member on the best route has forged a later incarnation of itself.
+    395_268_293_877,
 ];
 
 const RARE_PLAYBOOK_SEEDS: [u64; 3] = [

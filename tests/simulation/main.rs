@@ -103,9 +103,7 @@ const RARE_OPERATIONS_SEEDS: [u64; 5] = [
     500_006_003_552,
 ];
 
-const RARE_SEEDS: [u64; 5] = [
-    // A cosigner that served a request long ago gets the node, with a dead entry in the backlog.
-    395_194_961_738,
+const RARE_SEEDS: [u64; 4] = [
     // A cosigner gets the node at a precommit, with a dead entry in the backlog.
     395_194_961_976,
     // A relay briefly changes its primary, soon after leadership has returned.

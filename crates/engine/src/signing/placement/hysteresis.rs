@@ -33,13 +33,6 @@ impl Hysteresis {
         self.last_in_role.insert(member, now);
     }
 
-    /// Remembers a move if it is a return.
-    pub(super) fn record_move(&mut self, to: MemberId, now: Instant) {
-        if self.is_return(to, now) {
-            self.last_return = Some((to, now));
-        }
-    }
-
     pub(super) const fn cancel(&mut self) {
         self.wanted_since = None;
     }
@@ -48,18 +41,18 @@ impl Hysteresis {
     pub(super) fn allows(&mut self, successor: Option<MemberId>, now: Instant) -> bool {
         self.wanted_since = successor.map(|_| self.wanted_since.unwrap_or(now));
         let is_confirmed = self.wanted_since.is_some_and(|since| now >= since + CONFIRMATION_TIME);
-        is_confirmed || successor.is_some_and(|successor| self.allows_return(successor, now))
+        is_confirmed || successor.is_some_and(|successor| self.record_if_return(successor, now))
     }
 
-    fn allows_return(&mut self, to: MemberId, now: Instant) -> bool {
-        self.record_move(to, now);
-        self.is_return(to, now)
-    }
-
-    fn is_return(&self, to: MemberId, now: Instant) -> bool {
+    /// Whether a move to this cosigner is a return. If so, it is recorded as the last one.
+    pub(super) fn record_if_return(&mut self, to: MemberId, now: Instant) -> bool {
         let is_recent = |at: &Instant| now < *at + RETURN_PERIOD;
         let is_reversal = self.last_return.is_some_and(|(last, at)| last != to && is_recent(&at));
-        !is_reversal && self.last_in_role.get(&to).is_some_and(is_recent)
+        let is_return = !is_reversal && self.last_in_role.get(&to).is_some_and(is_recent);
+        if is_return {
+            self.last_return = Some((to, now));
+        }
+        is_return
     }
 }
 

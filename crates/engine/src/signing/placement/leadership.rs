@@ -46,7 +46,7 @@ impl Leadership {
             if self.assigned.get(chain) != Some(&coordinator)
                 && let Some(hysteresis) = self.coordinators.get_mut(chain)
             {
-                hysteresis.record_move(coordinator, now);
+                hysteresis.record_if_return(coordinator, now);
             }
         }
         self.assigned = assigned;

@@ -38,8 +38,8 @@ pub struct Adversary {
     /// The commitments that it has received from each peer.
     commitments: BTreeMap<MemberId, Vec<RawCommitment>>,
     incarnations: BTreeMap<MemberId, Incarnation>,
-    /// Whether it has forged a later incarnation of itself. A peer that believed that no longer asks
-    /// it for shares.
+    /// Whether it has forged a later incarnation of itself. Peers that accepted the forgery no
+    /// longer ask it for shares.
     pub has_superseded_itself: bool,
     received: Vec<Message>,
     is_disabled: bool,

@@ -90,8 +90,8 @@ impl World {
         let work = WRITE_TIME + if self.plan.key_setup.is_whole() { KEY_TIME } else { 0 };
 
         // A new leader collects its peers' watermarks, and a vote that arrives meanwhile waits.
-        let collected = self.hiccups.transferred_at.map(|at| at + MAX_ELECTION_NEWS_DELAY + route);
-        let wait = collected.unwrap_or(0).saturating_sub(self.now - took).min(route);
+        let ready_at = self.hiccups.transferred_at.map(|at| at + MAX_ELECTION_NEWS_DELAY + route);
+        let wait = ready_at.unwrap_or(0).saturating_sub(self.now - took).min(route);
         if took > wait + route + work {
             let (took, best) = (took / MS, best / MS);
             let property = format!("votes take the best route ({took} ms instead of {best} ms)");

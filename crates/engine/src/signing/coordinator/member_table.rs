@@ -139,7 +139,7 @@ impl MemberTable {
             entry.is_recovering = !state_current;
         } else if incarnation > known {
             // A process with a current disk never starts another incarnation. The process on this
-            // link is therefore superseded by its own report, for as long as the link lasts.
+            // link is therefore superseded by its own report, until it reconnects as the new one.
             self.record_new_incarnation(member, incarnation);
         }
     }

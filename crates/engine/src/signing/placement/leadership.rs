@@ -21,7 +21,7 @@ pub(super) struct Leadership {
     pub(super) assigned: BTreeMap<ChainId, MemberId>,
     coordinators: BTreeMap<ChainId, Hysteresis>,
     /// Leadership never returns at once. A cosigner that has just given it away may be about to
-    /// stop, and no vote waits for a transfer.
+    /// stop, and votes are signed while a transfer is being confirmed.
     leader: Hysteresis,
     held_until: Option<Instant>,
     transfers: Backoff,

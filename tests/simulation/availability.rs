@@ -62,10 +62,8 @@ impl World {
         self.stats.node_phases += 1;
         self.availability.has_started = true;
         self.availability.stages_left = plan.stages;
-        let can_all_sign =
-            self.processes.values().all(can_sign) && !self.adversary.has_superseded_itself;
         // A node that may use a relay or a direct connection has no single best route.
-        if plan.hiccups > 0 && plan.route != Route::Both && can_all_sign {
+        if plan.hiccups > 0 && plan.route != Route::Both && self.processes.values().all(can_sign) {
             self.begin_hiccups(plan.hiccups);
         }
 

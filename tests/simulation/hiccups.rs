@@ -92,7 +92,8 @@ impl World {
         // A new leader collects its peers' watermarks, and a vote that arrives meanwhile waits.
         let ready_at = self.hiccups.transferred_at.map(|at| at + MAX_ELECTION_NEWS_DELAY + route);
         let wait = ready_at.unwrap_or(0).saturating_sub(self.now - took).min(route);
-        if took > wait + route + work {
+        // The best route may lead through a malicious member that its peers no longer ask.
+        if took > wait + route + work && !self.adversary.has_superseded_itself {
             let (took, best) = (took / MS, best / MS);
             let property = format!("votes take the best route ({took} ms instead of {best} ms)");
             return self.report_violation(property, None);

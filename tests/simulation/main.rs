@@ -114,13 +114,15 @@ const RARE_SEEDS: [u64; 4] = [
     395_268_293_877,
 ];
 
-const RARE_PLAYBOOK_SEEDS: [u64; 3] = [
+const RARE_PLAYBOOK_SEEDS: [u64; 4] = [
     // A member restarts between two exports.
     1_000_000_200_194,
     // A removal calls members that are reloading.
     1_000_000_200_074,
     // A removal reaches a member whose partition ends early.
     1_000_000_200_163,
+    // Simultaneous pauses give one cosigner a later number, and it misses the resume.
+    1_395_330_530_991,
 ];
 
 fn env_number(name: &str) -> Option<u64> {

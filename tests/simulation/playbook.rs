@@ -1,7 +1,8 @@
 //! Random sequences of commands on running cosigners. Each round stops the key, tries to disturb
 //! the stop while another signer has the key, and lifts it again. It checks these properties:
 //!
-//! 1. The cosigners converge by themselves, also after one was cut off or restored.
+//! 1. The cosigners converge by themselves, also after one was cut off or restored. The exception
+//!    is a pause that too few of them hold to pass it on, which a second `resume` lifts.
 //! 2. A stop that was reported as done holds, and a lifted one does not return.
 //! 3. No repeated or delayed command lifts a later stop, and a lifting carries its floor.
 //! 4. Simultaneous commands all succeed, and only an export needs more
@@ -12,8 +13,9 @@ mod disturbances;
 
 use std::time::Duration;
 
-use cosigner::types::MemberId;
+use cosigner::types::{MemberId, Threshold};
 use cosigner::watermark::KeyState;
+use cosigner::watermark::ledger::Occasion;
 use cosigner_engine::chain::RpcUrls;
 use cosigner_engine::key_state::{
     Command, Conclusion, Request, RpcChoice, SignedSince, StartingPoint,
@@ -27,7 +29,7 @@ use super::keys::chain;
 use super::plan::{MS, Micros, Plan, SECOND};
 use super::random::Rng;
 use super::tasks::WorldHandle;
-use super::world::{NO_PROCESS, World};
+use super::world::{NO_PROCESS, Process, World};
 
 const ROUNDS: usize = 3;
 const RACES: usize = 15;
@@ -198,8 +200,19 @@ impl Playbook {
 
     async fn lift(&mut self, stop: Stop) {
         let has_signed = stop != Stop::Pause || self.rng.per_mille(700);
-        self.handle.with(move |world| world.stop_other_signer(has_signed)).await;
+        let prepare = move |world: &mut World| {
+            world.stop_other_signer(has_signed);
+            world.members_with_a_later_pause()
+        };
+        let ahead = self.handle.with(prepare).await;
 
+        self.run_lifting(stop, has_signed).await;
+        if !ahead.is_empty() {
+            self.resume_again(ahead).await;
+        }
+    }
+
+    async fn run_lifting(&mut self, stop: Stop, has_signed: bool) {
         if self.rng.per_mille(300) {
             let command = self.lifting(stop, has_signed).await;
             let is_done = self.try_under_faults(&command).await;
@@ -212,6 +225,19 @@ impl Playbook {
 
         // `--no-other-signer` may be reused for ten minutes.
         self.history.extend(has_signed.then_some(command));
+    }
+
+    /// Follows the remedy for cosigners that stay paused, because they hold a later pause and have
+    /// missed the `resume`. All others must be active without it.
+    async fn resume_again(&mut self, ahead: Vec<MemberId>) {
+        self.handle.with(World::calm_down).await;
+        let are_others_active = move |world: &World| {
+            let mut others = world.processes.values().filter(|own| !ahead.contains(&own.member));
+            world.is_settled() && others.all(|own| has_stop(own, None))
+        };
+        self.wait_until("only a cosigner with a later pause stays paused", are_others_active).await;
+
+        self.succeed(&Command::Resume(SignedSince::Unknown), &self.members()).await;
     }
 
     async fn lifting(&mut self, stop: Stop, has_other_signed: bool) -> Command {
@@ -347,6 +373,17 @@ pub fn is_done(outcome: &Outcome) -> bool {
     !matches!(outcome, Err(_) | Ok(Conclusion::Pending(_)))
 }
 
+fn has_stop(own: &Process, stop: Option<Stop>) -> bool {
+    matches!(
+        (stop, own.engine.proven_record(chain()).map(|record| record.state())),
+        (None, Some(KeyState::Active))
+            | (Some(Stop::Pause), Some(KeyState::ActiveUpTo(_)))
+            | (Some(Stop::Export), Some(KeyState::HandedOver))
+            | (Some(Stop::Removal), Some(KeyState::LeftOut | KeyState::Staged))
+            | (Some(Stop::Suspension), Some(KeyState::Suspended(_)))
+    )
+}
+
 impl World {
     pub fn pids(&self) -> Vec<super::world::Pid> {
         self.processes.keys().copied().collect()
@@ -371,16 +408,20 @@ impl World {
     }
 
     fn has_converged(&self, stop: Option<Stop>) -> bool {
-        self.processes.values().all(|own| {
-            matches!(
-                (stop, own.engine.proven_record(chain()).map(|record| record.state())),
-                (None, Some(KeyState::Active))
-                    | (Some(Stop::Pause), Some(KeyState::ActiveUpTo(_)))
-                    | (Some(Stop::Export), Some(KeyState::HandedOver))
-                    | (Some(Stop::Removal), Some(KeyState::LeftOut | KeyState::Staged))
-                    | (Some(Stop::Suspension), Some(KeyState::Suspended(_)))
-            )
-        })
+        self.processes.values().all(|own| has_stop(own, stop))
+    }
+
+    /// The cosigners that hold the pause under a later number than the rest, if they are too few to
+    /// pass it on. Simultaneous commands can make one cosigner lower its ceiling, which is a new stop.
+    fn members_with_a_later_pause(&self) -> Vec<MemberId> {
+        let number =
+            |own: &Process| Some(Occasion::from_record(own.engine.proven_record(chain())?).pause);
+        let latest = self.processes.values().filter_map(number).max();
+        let ahead = self.processes.values().filter(|own| number(own) == latest);
+        let ahead: Vec<MemberId> = ahead.map(|own| own.member).collect();
+
+        let threshold = Threshold::new(self.plan.key_setup.t(), self.plan.key_setup.n()).unwrap();
+        if ahead.len() < threshold.required_limit_reports() { ahead } else { Vec::new() }
     }
 
     fn highest_on_disk(&self) -> i64 {

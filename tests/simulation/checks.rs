@@ -101,6 +101,11 @@ impl World {
         }
 
         match message {
+            Message::ApprovalRequest(request) if self.initial_key.key.is_split_bls() => {
+                let found = self.homes.iter().find_map(|home| home.threshold_of(request.setup));
+                let session = hex::encode(request.session.0);
+                self.oracle.bls_thresholds.extend(found.map(|threshold| (session, threshold)));
+            }
             Message::Answer(answer) => {
                 let session = hex::encode(answer.session.0);
                 let is_bls = matches!(answer.body, AnswerBody::BlsShares(_));

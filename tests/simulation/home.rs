@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cosigner::types::{CertificatePin, ChainId, Cluster, ClusterKey, KeyId, MemberId};
+use cosigner::types::{CertificatePin, ChainId, Cluster, ClusterKey, KeyId, MemberId, SetupHash};
 use cosigner::watermark::{self, SLOT_BYTES, Stored, file_name};
 use cosigner_engine::custody::Generation;
 use cosigner_home::config::{with_tables, without_chain};
@@ -97,6 +97,12 @@ impl Home {
     /// The active generation of shares, according to the member list.
     pub fn active_generation(&self) -> Option<Generation> {
         generation_of(&*self.cluster()?, chain())
+    }
+
+    /// The threshold of the shares with this setup, if the member list has them as the active ones.
+    pub fn threshold_of(&self, setup: SetupHash) -> Option<usize> {
+        self.active_generation().filter(|generation| generation.setup == setup)?;
+        Some(self.cluster()?.keys().get(chain())?.threshold?.t().into())
     }
 
     /// The members that have a share, according to the member list.

@@ -35,8 +35,10 @@ type Contents = BTreeMap<String, BTreeSet<String>>;
 pub struct Oracle {
     /// The malicious member, if it is in `Equivocating` mode.
     equivocator: Option<MemberId>,
-    /// The number of shares or approvals that a signature needs.
+    /// The number of shares or approvals that a signature needs, before any reshare.
     pub threshold: usize,
+    /// The threshold of the shares that each BLS session asks for, by session (in hex).
+    pub bls_thresholds: BTreeMap<String, usize>,
     /// The requested signing sets, by process, session (in hex) and set ID.
     requested_sets: BTreeMap<(Pid, String, u32), Vec<RequestedSet>>,
     /// The members that have released a share in each package.
@@ -90,6 +92,7 @@ impl Oracle {
                 .filter(|(_, mode)| *mode == ByzantineMode::Equivocating)
                 .map(|(member, _)| member),
             threshold: plan.key_setup.t().into(),
+            bls_thresholds: BTreeMap::new(),
             requested_sets: BTreeMap::new(),
             packages: BTreeMap::new(),
             released: BTreeSet::new(),
@@ -302,7 +305,8 @@ impl Oracle {
     ) -> Result<(), String> {
         self.record_approval(member, hrs, content, session)?;
         let contributors = &self.approvals[&(session.to_owned(), content.to_owned())];
-        if contributors.len() + usize::from(self.equivocator.is_some()) < self.threshold {
+        let threshold = self.bls_thresholds.get(session).copied().unwrap_or(self.threshold);
+        if contributors.len() + usize::from(self.equivocator.is_some()) < threshold {
             return Ok(());
         }
 

@@ -15,6 +15,11 @@ use super::world::{Pid, Process, QueuedEvent, World};
 /// The limit on messages that are kept for replay.
 const MAX_ARCHIVED_MESSAGES: usize = 200;
 
+/// A real link ends 3 s after its last message, and messages come every second. Placement relies on
+/// that to tell a vanished peer from one that has exited. Safety must not, so the earlier phases
+/// have no minimum.
+const MIN_LINK_TIMEOUT: Micros = 2000 * MS;
+
 /// One end of a link.
 pub struct End {
     pub pid: Pid,
@@ -386,8 +391,9 @@ impl World {
             let [one, other] = [0, 1].map(|side| self.conns[conn].ends[side].pid);
             let cut = self.is_blocked(one, other) || self.is_blocked(other, one);
             if cut && !self.conns[conn].is_closed {
+                let earliest = if self.availability.has_started { MIN_LINK_TIMEOUT } else { 0 };
                 let timeout = self.rng.between(500, 3000) * MS;
-                self.after(timeout, QueuedEvent::LinkTimeout { conn });
+                self.after(timeout.max(earliest), QueuedEvent::LinkTimeout { conn });
             }
         }
     }

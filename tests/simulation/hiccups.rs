@@ -74,6 +74,17 @@ impl World {
         }
     }
 
+    /// Allows time for the coordinator to follow, if the relay has left an acceptable route for a
+    /// shorter one. That can happen at any time, because jitter can hide a small gain.
+    pub fn note_new_primary(&mut self, primary: MemberId) {
+        let Some(previous) = self.relay.primary.replace(primary) else { return };
+        let [new, old] = [primary, previous].map(|member| self.route_through(member).0);
+        if new < old && old <= self.acceptable_distance() {
+            let followed_at = self.now + RECOVERY_TIME;
+            self.hiccups.fast_from = self.hiccups.fast_from.map(|from| from.max(followed_at));
+        }
+    }
+
     pub const fn note_transfer(&mut self) {
         self.hiccups.transferred_at = Some(self.now);
     }
@@ -83,10 +94,7 @@ impl World {
             return;
         }
 
-        // The holder and the coordinator may each be 5 % plus 2 ms worse than the best, and jitter
-        // can hide a further 10 %.
-        let (best, _) = self.best_route();
-        let route = best + best / 5 + 4 * MS;
+        let route = self.acceptable_distance();
         let work = WRITE_TIME + if self.plan.key_setup.is_whole() { KEY_TIME } else { 0 };
 
         // A new leader collects its peers' watermarks, and a vote that arrives meanwhile waits.
@@ -94,7 +102,7 @@ impl World {
         let wait = ready_at.unwrap_or(0).saturating_sub(self.now - took).min(route);
         // The best route may lead through a malicious member that its peers no longer ask.
         if took > wait + route + work && !self.adversary.has_superseded_itself {
-            let (took, best) = (took / MS, best / MS);
+            let (took, best) = (took / MS, self.best_route().0 / MS);
             let property = format!("votes take the best route ({took} ms instead of {best} ms)");
             return self.report_violation(property, None);
         }
@@ -109,19 +117,26 @@ impl World {
         self.seats[self.own_seat(member)].machine
     }
 
-    /// The shortest way from the node to a cosigner, and from there to t signers. Returns its
-    /// distance and the signers, nearest first.
+    /// The way from the node to a cosigner, and from there to t signers. Returns its distance and
+    /// the signers, nearest first.
+    fn route_through(&self, coordinator: MemberId) -> (Micros, Vec<MemberId>) {
+        let (plan, from) = (self.node_plan(), self.machine(coordinator));
+        let distance = |signer: &MemberId| plan.round_trip(from, self.machine(*signer));
+        let mut signers = Vec::from_iter(self.plan.members());
+        signers.sort_by_key(distance);
+        signers.truncate(self.plan.key_setup.t().into());
+        (plan.round_trip_to_node(from) + distance(signers.last().unwrap()), signers)
+    }
+
     fn best_route(&self) -> (Micros, Vec<MemberId>) {
-        let plan = self.node_plan();
-        let through = |coordinator: MemberId| {
-            let from = self.machine(coordinator);
-            let distance = |signer: &MemberId| plan.round_trip(from, self.machine(*signer));
-            let mut signers = Vec::from_iter(self.plan.members());
-            signers.sort_by_key(distance);
-            signers.truncate(self.plan.key_setup.t().into());
-            (plan.round_trip_to_node(from) + distance(signers.last().unwrap()), signers)
-        };
-        self.plan.members().into_iter().map(through).min().unwrap()
+        self.plan.members().into_iter().map(|member| self.route_through(member)).min().unwrap()
+    }
+
+    /// The holder and the coordinator may each be 5 % plus 2 ms worse than the best, and jitter can
+    /// hide a further 10 %.
+    fn acceptable_distance(&self) -> Micros {
+        let (best, _) = self.best_route();
+        best + best / 5 + 4 * MS
     }
 
     fn begin_next_hiccup(&mut self) {

@@ -103,7 +103,7 @@ const RARE_OPERATIONS_SEEDS: [u64; 5] = [
     500_006_003_552,
 ];
 
-const RARE_SEEDS: [u64; 4] = [
+const RARE_SEEDS: [u64; 7] = [
     // A cosigner gets the node at a precommit, with a dead entry in the backlog.
     395_194_961_976,
     // A relay briefly changes its primary, soon after leadership has returned.
@@ -112,6 +112,12 @@ const RARE_SEEDS: [u64; 4] = [
     395_247_722_916,
     // A malicious member on the best route has forged a later incarnation of itself.
     395_268_293_877,
+    // A standby vanishes, and its link times out as early as it can.
+    395_330_530_972,
+    // Two conflicting BLS votes each get two shares, after a reshare from 2-of-3 to 3-of-4.
+    395_330_531_257,
+    // A relay changes to a slightly better primary, 5 s after a hiccup.
+    395_330_537_156,
 ];
 
 const RARE_PLAYBOOK_SEEDS: [u64; 4] = [

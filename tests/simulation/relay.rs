@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner::relay::{self, Action, Answer, Dispatcher, LinkId, Outcome};
+use cosigner::types::MemberId;
 use cosigner_net::node::Response;
 
 use super::node::{Reply, Request, Socket, SocketId};
@@ -20,6 +21,8 @@ pub struct Relay {
     pub dispatcher: Dispatcher,
     pub links: BTreeMap<LinkId, RelayLink>,
     pub next_link: LinkId,
+    /// The last cosigner that was told that it is the primary.
+    pub primary: Option<MemberId>,
     /// The machines that a firewall keeps from the relay's port, but not from the node's.
     pub firewalled: BTreeSet<usize>,
     /// The node's last request. The dispatcher does not read requests, so it gets a placeholder.

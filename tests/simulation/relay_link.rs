@@ -107,6 +107,9 @@ impl World {
 
         if link.is_in_use != was_in_use {
             self.report_relay_link(pid, NodeEvent::Relayed { is_in_use: !was_in_use });
+            if let Some(process) = self.processes.get(&pid).filter(|_| !was_in_use) {
+                self.note_new_primary(process.member);
+            }
         }
         if let Some(ticket) = withdrawn {
             self.input(pid, Input::Abandoned(ticket));

@@ -151,6 +151,8 @@ impl Playbook {
 
         self.succeed(&impose, &self.members()).await;
         self.converge(Some(stop)).await;
+        let has_one_number = |world: &World| world.members_with_a_later_pause().is_empty();
+        self.wait_until("simultaneous pauses get one number", has_one_number).await;
         self.handle.with(|world| world.stop_other_signer(true)).await;
         self.succeed(&lift, &self.members()).await;
         self.converge(None).await;

@@ -154,6 +154,17 @@ impl<L: Copy + Ord> Stops<L> {
         self.insert(Stop { number: highest.saturating_add(1), level });
     }
 
+    /// Takes the latest number under which a peer holds a stop, so that one lifting covers both.
+    /// A single report counts, so the caller needs the approval of t operators for that stop. A
+    /// malicious peer could otherwise outrun every lifting.
+    pub(in crate::watermark) fn align_number(&mut self, level: L, peers: &[Self]) {
+        let held = peers.iter().filter(|peer| !peer.is_legacy).flat_map(|peer| &peer.held);
+        let latest = held.filter(|stop| stop.level == level).map(|stop| stop.number).max();
+        if let Some(number) = latest.filter(|_| !self.is_legacy) {
+            self.insert(Stop { number: self.plausible(number), level });
+        }
+    }
+
     /// Agrees to lift the stops up to a number. They stay until a threshold has agreed, unless they
     /// may be known only here. Such a stop must not spread after its withdrawal.
     pub(super) fn approve(&mut self, through: u64) {

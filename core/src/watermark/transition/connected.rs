@@ -29,7 +29,11 @@ pub fn execute(
 
     let mut ledger = next.ledger();
     match event {
-        KeyEvent::SetCeiling(Some(ceiling)) => ledger.approve_pause(ceiling.get()),
+        KeyEvent::SetCeiling(Some(ceiling)) => {
+            let peers = reports.peer_reports.iter().map(|peer| peer.record.ledger().pauses);
+            ledger.pauses.align_number(ceiling.get(), &Vec::from_iter(peers));
+            ledger.approve_pause(ceiling.get());
+        }
         KeyEvent::SetCeiling(None) => ledger.pauses.remove_through(ledger.pauses.approved),
         KeyEvent::Activate { .. } => ledger.handovers.remove_through(ledger.handovers.approved),
         KeyEvent::LeaveOut => ledger.remove_chain(own),

@@ -13,7 +13,7 @@ pub(super) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cosigner_core::types::{ChainId, Hrs, MemberId, name_members};
+use cosigner_core::types::{ChainId, Hrs, MemberId, Threshold, name_members};
 use cosigner_core::watermark::ledger::{HandoverPosition, Occasion};
 use cosigner_core::watermark::{KeyState, Record};
 use serde::{Deserialize, Serialize};
@@ -353,6 +353,13 @@ impl HolderReports {
     /// Whether the key is active on a threshold of holders, with or without a ceiling.
     pub fn has_active_quorum(&self) -> bool {
         self.members(HolderReport::is_active).len() >= self.threshold.into()
+    }
+
+    /// Whether one holder's stop spreads to the others, because they tolerate no malicious one.
+    pub fn adopt_single_reports(&self) -> bool {
+        let n = u16::try_from(self.holders.len()).ok();
+        let threshold = n.and_then(|n| Threshold::new(self.threshold, n).ok());
+        threshold.is_none_or(|threshold| threshold.required_limit_reports() == 1)
     }
 
     pub fn have_all_applied(&self, proposal: &ChainProposal) -> bool {

@@ -10,7 +10,7 @@ use futures_util::future::join;
 
 use super::{KeyKeeper, lock};
 use crate::call::CallError;
-use crate::custody::{Action, ChainAction, ChainProposal, Pending};
+use crate::custody::{Action, ChainAction, ChainProposal, HolderReports, Pending};
 use crate::key_state::calls::{ApplyProposal, OpenProposals, OpenRenames};
 use crate::log::{info, warn};
 use crate::signing::KeyCommand;
@@ -39,9 +39,25 @@ impl KeyKeeper {
         }
 
         let call = ApplyProposal(proposal.clone(), holders.default_ceiling());
+        self.apply_on_all(&call, &holders).await?;
+
+        // A holder that has first applied a simultaneous command's higher ceiling now has a later
+        // number than the rest. If it missed the `resume`, it would stay paused. Applying the pause
+        // again gives that number to all holders.
+        if proposal.action == ChainAction::Pause(None) && !holders.adopt_single_reports() {
+            self.apply_on_all(&call, &holders).await?;
+        }
+        Ok(())
+    }
+
+    async fn apply_on_all(
+        &self,
+        call: &ApplyProposal,
+        holders: &HolderReports,
+    ) -> Result<(), CallError> {
         // A holder that has not answered would only hold up the command.
-        let others = self.ask_all(holders.members(|_| true), &call);
-        join(self.apply(&call), others).await.0
+        let others = self.ask_all(holders.members(|_| true), call);
+        join(self.apply(call), others).await.0
     }
 
     pub(super) async fn apply(

@@ -219,7 +219,7 @@ impl Session<'_> {
         let unreachable = holders.unreachable();
         if !unreachable.is_empty() {
             self.note(format!(
-                "no response from {}, which will resume on reconnecting",
+                "no response from {}. After a reconnect, check `cosigner status` there",
                 name_members(&unreachable)
             ));
         }

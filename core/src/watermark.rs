@@ -62,6 +62,8 @@ pub use file::{WatermarkFile, Watermarked};
 pub use inspect::{list, peek};
 pub use key_state::{KeyState, KeyUse};
 pub use ledger::legacy::{Epoch, Epochs};
+#[doc(hidden)]
+pub use merge::holders_stopped_alone;
 pub use merge::{has_unconfirmed_limit, highest, merge, merge_records};
 pub use observed_height::ObservedHeight;
 pub use peer_report::PeerReport;

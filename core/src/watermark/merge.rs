@@ -9,11 +9,13 @@
 //!
 //! [limits]: crate::watermark::Record#limits
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::ledger::{Round, Source};
 use super::peer_report::PeerReport;
 use super::rule::{Mark, Record, is_same_content};
 use super::transition::{Reports, without_implied_ledger};
-use crate::types::{Threshold, UnixMillis};
+use crate::types::{MemberId, Threshold, UnixMillis};
 
 /// Returns the record to write for one chain and key, or `None` if the local record is unchanged.
 /// It merges the watermarks as [`merge`] does, and also the limits: the ceiling, the handover and
@@ -47,6 +49,37 @@ pub fn has_unconfirmed_limit(
 ) -> bool {
     let reports = Reports { peer_reports: reports, threshold, min_generation: 0 };
     Round::new(reports, Source::Recovery).is_unconfirmed(own, now)
+}
+
+/// The share holders with a stop that too few of them report to spread it. Such a stop could end
+/// all signing after a change of the holders or the threshold, because fewer reports may then be
+/// enough, or its holder may be needed to sign.
+#[must_use]
+pub fn holders_stopped_alone(
+    holders: &BTreeMap<MemberId, Record>,
+    threshold: Threshold,
+) -> BTreeSet<MemberId> {
+    let mut stopped = BTreeSet::new();
+    for (holder, own) in holders {
+        let peers = || holders.iter().filter(|(peer, _)| *peer != holder);
+        let reports: Vec<PeerReport> = peers().map(|(_, record)| record.clone().into()).collect();
+        let round = |peer_reports| {
+            Round::new(Reports { peer_reports, threshold, min_generation: 0 }, Source::Connection)
+        };
+        let now = own.at();
+        let converged = round(&reports).merge(Some(own), now);
+        let limits = |round: Round<'_>| {
+            let merged = round.merge(Some(&converged), now);
+            (merged.state().is_active(), merged.configured_ceiling())
+        };
+
+        for ((peer, _), report) in peers().zip(reports.chunks(1)) {
+            if limits(round(report).trusting()) != limits(round(report)) {
+                stopped.insert(*peer);
+            }
+        }
+    }
+    stopped
 }
 
 /// Merges the watermarks, and keeps the local limits. Returns the record to write for one chain and

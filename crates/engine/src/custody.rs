@@ -49,7 +49,7 @@ pub use chain_action::{
 };
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use completion::{Completions, Goal, MissedAction};
-pub use error::CustodyError;
+pub use error::{CustodyError, STOPPED_ALONE_REMEDY};
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, ShareStore};

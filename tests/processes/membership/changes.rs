@@ -205,6 +205,28 @@ fn removing_a_member_without_a_share_needs_all_approvals() {
 }
 
 #[test]
+fn removal_waits_while_one_cosigner_has_a_pause_that_would_spread() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(3, 4));
+    cluster.terminate(4);
+    run_ok(cluster.home(4), &["state", "ceiling", "--height", "5"], "");
+    cluster.start(4);
+    cluster.wait_all_ready();
+    for id in cluster.ids() {
+        run_ok(cluster.home(id), &["propose", "--remove", "3"], "y");
+    }
+
+    let finding = || wait_finding(&cluster, 1, "change_waits");
+    wait::until(CHANGE_TIMEOUT, finding, || finding().contains("stopped only on cosigner 4"));
+    signs(&mut node, 6);
+
+    for id in [1, 2, 4] {
+        run_ok(cluster.home(id), &["resume"], "");
+    }
+    wait_change_complete(&cluster, &[1, 2, 4]);
+    signs(&mut node, 7);
+}
+
+#[test]
 fn replacement_receives_a_staged_key_as_staged() {
     let (mut cluster, mut first) = started(ClusterSpec::new(2, 3));
     let mut second = SecondChain::new(&cluster);

@@ -86,9 +86,13 @@ impl<'a> Round<'a> {
         own: Option<&Record>,
         now: UnixMillis,
     ) -> bool {
-        let trusting = Self { quorums: Quorums { reports: 1, ..self.quorums }, ..self };
-        trusting.merge(own, now) != self.merge(own, now)
+        self.trusting().merge(own, now) != self.merge(own, now)
             || legacy::is_undecided(own.unwrap_or(&Record::never_signed(now)), self)
+    }
+
+    /// The same round, if one peer's report confirmed a stop.
+    pub(in crate::watermark) const fn trusting(self) -> Self {
+        Self { quorums: Quorums { reports: 1, ..self.quorums }, ..self }
     }
 
     pub(super) fn records(self) -> impl Iterator<Item = &'a Record> {

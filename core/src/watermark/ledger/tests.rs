@@ -3,12 +3,12 @@
 mod pause_approval;
 
 use super::{Binding, Form, Ledger, Occasion, Stop, Stops};
-use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
+use crate::types::{ChainId, Height, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::pair::newest;
 use crate::watermark::slot::{decode, encode};
 use crate::watermark::{
     FileCondition, InactiveReason, KeyEvent, KeyState, PeerReport, Record, Reports, Stored, bind,
-    converge, execute, transition,
+    converge, execute, holders_stopped_alone, transition,
 };
 
 /// The clock stands still, so it can order nothing.
@@ -265,6 +265,55 @@ fn one_malicious_cosigner_of_four_neither_imposes_nor_lifts_a_stop() {
     for (event, signers) in [(CLEAR, 4), (ceiling(9), 1)].repeat(2) {
         assert_eq!(cluster.run(ALL, event).connect(all).signers().len(), signers);
     }
+}
+
+#[test]
+fn repeated_pause_takes_the_number_of_a_cosigner_that_has_lowered_its_ceiling() {
+    let (mut cluster, all) = (Cluster::new(3, 4), &[0, 1, 2, 3]);
+    cluster.run(&[3], ceiling(10)).run(all, ceiling(9)).connect(all);
+    for at in 0..3 {
+        let peers = cluster.peers(at, all);
+        let next = execute(&cluster.records[at], ceiling(9), cluster.reports(&peers), NOW);
+        cluster.records[at] = next.unwrap().record().clone();
+    }
+    assert_eq!(cluster.connect(ALL).run(ALL, CLEAR).connect(ALL).connect(all).signers(), all);
+}
+
+#[test]
+fn approved_pause_does_not_let_a_malicious_cosigner_use_up_the_numbers() {
+    let cluster = Cluster::new(3, 4);
+    let pauses = Stops { held: vec![Stop { number: u64::MAX, level: 9 }], ..Stops::default() };
+    let lie = Ledger { pauses, ..Ledger::default() }.applied_to(Record::never_signed(NOW));
+    let next = execute(&cluster.records[0], ceiling(9), cluster.reports(&[lie.into()]), NOW);
+    assert!(Occasion::from_record(next.unwrap().record()).pause < u64::MAX >> 16);
+}
+
+#[test]
+fn cosigner_is_stopped_alone_if_its_peers_do_not_adopt_its_stop() {
+    let all = &[0, 1, 2, 3];
+    let stopped_alone = |cluster: &Cluster| {
+        let holders = (1..).map(|id| MemberId::new(id).unwrap()).zip(cluster.records.clone());
+        holders_stopped_alone(&holders.collect(), cluster.threshold)
+    };
+    let last = [MemberId::new(4).unwrap()].into();
+
+    for (stop, lift) in [(ceiling(9), CLEAR), (EXPORT, raise(20))] {
+        assert_eq!(stopped_alone(Cluster::new(3, 4).run(&[3], stop).connect(all)), last);
+        assert!(stopped_alone(Cluster::new(3, 4).run(&[2, 3], stop)).is_empty());
+
+        // A missed lifting is no stop.
+        let mut cluster = Cluster::new(3, 4);
+        cluster.run(all, stop).connect(all).run(ALL, lift).connect(ALL);
+        assert!(stopped_alone(&cluster).is_empty());
+    }
+
+    let mut cluster = Cluster::new(3, 4);
+    assert_eq!(stopped_alone(cluster.run(all, ceiling(50)).run(&[3], ceiling(9))), last);
+    assert!(stopped_alone(Cluster::new(3, 4).run(&[3], KeyEvent::LeaveOut)).is_empty());
+
+    let mut cluster = Cluster::new(3, 4);
+    cluster.records[3] = cluster.records[3].clone().suspended(height(5));
+    assert_eq!(stopped_alone(&cluster), last);
 }
 
 #[test]

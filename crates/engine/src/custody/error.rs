@@ -12,6 +12,11 @@ use cosigner_core::types::{
 use crate::call::CallError;
 use crate::wire_text::{AWAITS_OPERATOR, Refusal};
 
+/// What an operator can do about [`CustodyError::StoppedAlone`].
+pub const STOPPED_ALONE_REMEDY: &str = "Lift a pause with `cosigner resume` on a threshold of \
+    cosigners, and any other stop as `cosigner status` shows there. A cosigner that is leaving can \
+    be shut down instead";
+
 /// Why a run created no shares or did not finish. The existing shares keep signing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CustodyError {
@@ -126,6 +131,13 @@ pub enum CustodyError {
         members_and_verb(.0, "is", "are"), if .0.len() == 1 { "it is" } else { "they are" }
     )]
     NotServing(Vec<MemberId>),
+    /// Too few holders have a stop to spread it, but that may not hold after the change.
+    #[error(
+        "chain {chain} is paused or stopped only on {}, and this change could stop it everywhere. \
+         {STOPPED_ALONE_REMEDY}. Then run this command again",
+        name_members(members)
+    )]
+    StoppedAlone { chain: ChainId, members: Vec<MemberId> },
     /// The leader of a run must keep its share.
     #[error("this cosigner has agreed. Run the same command on a cosigner that keeps its share")]
     LeaderHasNoShare,

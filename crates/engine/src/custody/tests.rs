@@ -17,7 +17,7 @@ use cosigner_core::key_share::{KeyShare, combine, split};
 use cosigner_core::types::{
     self, Algorithm, CertificatePin, ChainId, Cluster, ClusterKey, MemberId, Threshold,
 };
-use cosigner_core::watermark::Record;
+use cosigner_core::watermark::{KeyEvent, Record, Stored, transition};
 use rand_core::TryRng as _;
 
 use super::{
@@ -65,6 +65,8 @@ struct DiskState {
     min_generation: u32,
     /// The initial watermark of an imported key.
     initial_history: Option<SigningHistory>,
+    /// The stops of its key.
+    record: Record,
 }
 
 /// One cosigner's simulated connections to its peers.
@@ -156,6 +158,7 @@ impl World {
                 is_unproven: false,
                 min_generation: 0,
                 initial_history: None,
+                record: Record::never_signed(types::UnixMillis(1)),
             };
             (*me, Arc::new(Mutex::new(state)))
         };
@@ -318,6 +321,12 @@ fn share_of((key, share): &(ClusterKey, [u8; 32])) -> KeyShare {
     KeyShare::from_bytes(key.public_key.algorithm(), share).unwrap()
 }
 
+/// The part of a simulated watermark that precedes the retired generations.
+fn encode(record: Record) -> Vec<u8> {
+    let key = types::KeyId::from_bytes([1; 32]);
+    Stored { chain: chain(), key, seq: 0, record }.to_full_bytes().unwrap()
+}
+
 fn signers(key: &ClusterKey) -> (BTreeSet<MemberId>, Threshold) {
     (key.verifying_shares.keys().copied().collect(), key.threshold.unwrap())
 }
@@ -454,7 +463,8 @@ impl ShareStore for Disk {
 
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, CallError> {
         let retired = self.1.upgrade().unwrap().retired_generations();
-        self.with(|_| Some(Bytes(serde_json::to_vec(&retired).unwrap())))
+        let retired = serde_json::to_vec(&retired).unwrap();
+        self.with(|state| Some(Bytes([encode(state.record.clone()), retired].concat())))
     }
 
     async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, CallError> {
@@ -469,9 +479,10 @@ impl ShareStore for Disk {
     ) -> Result<(), CallError> {
         let world = self.1.upgrade().unwrap();
         // Only the generations that were already retired when the first peer answered become known.
+        let start = encode(Record::never_signed(types::UnixMillis(1))).len();
         let retired = records
             .iter()
-            .map(|record| serde_json::from_slice::<BTreeSet<u32>>(&record.0).unwrap());
+            .map(|record| serde_json::from_slice::<BTreeSet<u32>>(&record.0[start..]).unwrap());
         let retired = retired.reduce(|one, other| &one & &other).unwrap_or_default();
 
         self.with(|_| ())?;
@@ -733,6 +744,47 @@ async fn membership_change_waits_for_a_new_holder_to_serve_the_key() {
     world.disks[&id(4)].lock().unwrap().is_idle = false;
     let reshared = world.process(id(1)).reshare(&chain(), &join, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3, 4, 5]), Threshold::new(3, 5).unwrap()));
+}
+
+/// A 3-of-4 cluster with a fifth member, in which these holders have run `state ceiling`.
+fn paused_on(members: &[u16]) -> Arc<World> {
+    let world = World::with_others(Some(3), 4, 1, 1);
+    for member in members {
+        let record = &mut world.disks[&id(*member)].lock().unwrap().record;
+        let pause = KeyEvent::SetCeiling(types::Height::new(9).ok());
+        *record = transition(Some(record), pause, record.at()).unwrap().record().clone();
+    }
+    world
+}
+
+async fn approve_and_reshare(
+    world: &Arc<World>,
+    request: &ReshareRequest,
+) -> Result<ClusterKey, CustodyError> {
+    world.approve_on_all(request).await;
+    world.process(id(1)).reshare(&chain(), request, &ignore_progress).await
+}
+
+#[tokio::test]
+async fn holders_and_threshold_do_not_change_while_one_holder_is_stopped_alone() {
+    for stopped in [1, 4] {
+        for request in [removing(&[3]), removing(&[4]), adding(&[5]), with_threshold(4)] {
+            let world = paused_on(&[stopped]);
+            let refusal = CustodyError::StoppedAlone { chain: chain(), members: vec![id(stopped)] };
+            assert_eq!(approve_and_reshare(&world, &request).await, Err(refusal));
+            assert!(world.disks.values().all(|disk| disk.lock().unwrap().held.len() <= 1));
+        }
+    }
+}
+
+#[tokio::test]
+async fn stop_does_not_delay_a_reshare_that_cannot_spread_it() {
+    approve_and_reshare(&paused_on(&[4]), &ReshareRequest::default()).await.unwrap();
+    approve_and_reshare(&paused_on(&[1, 2, 3, 4]), &removing(&[4])).await.unwrap();
+
+    let world = paused_on(&[4]);
+    world.crashed.lock().unwrap().insert(id(4));
+    approve_and_reshare(&world, &removing(&[4])).await.unwrap();
 }
 
 #[tokio::test]

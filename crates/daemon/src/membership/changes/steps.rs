@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cosigner_core::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{Change, CustodyError, Role};
+use cosigner_engine::custody::{Change, CustodyError, Role, STOPPED_ALONE_REMEDY};
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::wire_text::Inability;
 use cosigner_home::Home;
@@ -56,6 +56,13 @@ struct ReshareAttempts {
 
 fn waiting_status(text: impl Into<String>, remedy: &str) -> ChangeStatus {
     ChangeStatus { text: text.into(), remedy: remedy.to_owned() }
+}
+
+fn creating_status() -> ChangeStatus {
+    waiting_status(
+        "all cosigners have approved, and the new shares are being created",
+        "wait a moment",
+    )
 }
 
 impl ChangeKeeper {
@@ -184,7 +191,7 @@ impl ChangeKeeper {
                     "all cosigners have approved, and cosigner {leader} is creating the new \
                      shares"
                 ),
-                "wait a moment",
+                &format!("if this lasts, run `cosigner status` on cosigner {leader}"),
             )),
             None => NextAction::Wait(waiting_status(
                 "none of the remaining cosigners has a share",
@@ -336,10 +343,6 @@ impl ChangeKeeper {
             );
         }
 
-        self.publish_status(Some(waiting_status(
-            "all cosigners have approved, and the new shares are being created",
-            "wait a moment",
-        )));
         self.is_leading.store(true, Ordering::SeqCst);
         let result = self.reshare_all(change, &mut attempts.reshared).await;
         let restart_messages = self.context.reloader.wait_until_peers_serve().await;
@@ -357,6 +360,13 @@ impl ChangeKeeper {
                     format!("{subject} needed for the next step, but not signing yet"),
                     "run `cosigner status` there. The change continues once that is fixed",
                 );
+            }
+            Err(CustodyError::StoppedAlone { chain, members }) => {
+                let text = format!(
+                    "the change is waiting, because chain {chain} is paused or stopped only on {}",
+                    name_members(&members)
+                );
+                return waiting_status(text, STOPPED_ALONE_REMEDY);
             }
             // A peer has approved, but passes that on to its share maker only at its next poll.
             Err(error) if error.waits_for_others().is_some() => {
@@ -379,10 +389,7 @@ impl ChangeKeeper {
                 tokio::time::sleep(RETRY_DELAY.saturating_mul(attempts.failures)).await;
             }
         }
-        waiting_status(
-            "all cosigners have approved, and the new shares are being created",
-            "wait a moment",
-        )
+        creating_status()
     }
 
     /// If this cosigner's shares are stale, an operator runs `reshare` on a peer. A second run would
@@ -407,7 +414,11 @@ impl ChangeKeeper {
             if self.change().as_ref() != Some(change) {
                 return Err(CustodyError::NotApproved);
             }
-            let log_step = |message| info!(%chain, "{message}");
+            // An attempt that only finds the same obstacle again must not replace its status.
+            let log_step = |message| {
+                self.publish_status(Some(creating_status()));
+                info!(%chain, "{message}");
+            };
             self.context.shares.reshare(chain, &change.reshare_request(chain), &log_step).await?;
             reshared.insert(chain.clone());
         }

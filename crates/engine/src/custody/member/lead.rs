@@ -11,6 +11,7 @@ use cosigner_core::frost::dkg::DkgError;
 use cosigner_core::types::{
     Algorithm, ChainId, ClusterKey, MemberId, SetupHash, Threshold, members_and_verb,
 };
+use cosigner_core::watermark::{Stored, holders_stopped_alone};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 
@@ -148,6 +149,7 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
             }
             if next != current {
                 all.check_serving(&current, &next)?;
+                self.check_stops(chain, &current, &wanted).await?;
             }
 
             let dealers = choose_dealers(cluster_key, newest, &next, &all)?;
@@ -157,6 +159,40 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
             self.complete(chain, generation, &request.remove, progress).await?;
             is_reshared = true;
         }
+    }
+
+    /// Checks that no holder has a stop that the others have not adopted, because it could stop the
+    /// chain under the next threshold. The holders that are leaving need not answer.
+    async fn check_stops(
+        &self,
+        chain: &ChainId,
+        current: &Holders,
+        wanted: &Holders,
+    ) -> Result<(), CustodyError> {
+        if current.threshold.required_limit_reports() == 1 {
+            return Ok(());
+        }
+
+        let call = Call::Marks { chain: chain.clone() };
+        let mut replies = self.ask_others(current.members.iter().copied(), &call).await;
+        replies.push((self.me, Ok(self.answer(self.me, call).await)));
+        replies.retain(|(member, reply)| {
+            wanted.members.contains(member) || matches!(reply, Ok(CallReply::Marks(_)))
+        });
+        let records = answers_of_all(replies, |reply| match &reply {
+            CallReply::Marks(None) => Ok(None),
+            CallReply::Marks(Some(bytes)) => {
+                Stored::from_peer_bytes(&bytes.0).map(Some).ok_or(reply)
+            }
+            _ => Err(reply),
+        })?;
+
+        let records = records.into_iter().filter_map(|(member, own)| Some((member, own?.record)));
+        let stopped = holders_stopped_alone(&records.collect(), current.threshold);
+        if stopped.is_empty() {
+            return Ok(());
+        }
+        Err(CustodyError::StoppedAlone { chain: chain.clone(), members: Vec::from_iter(stopped) })
     }
 
     /// A proposal of the next generation for these holders. As returned, it proposes a new key. The

@@ -127,7 +127,7 @@ const RARE_PLAYBOOK_SEEDS: [u64; 4] = [
     1_000_000_200_074,
     // A removal reaches a member whose partition ends early.
     1_000_000_200_163,
-    // Simultaneous pauses give one cosigner a later number, and it misses the resume.
+    // One cosigner lowers its ceiling in simultaneous pauses, and then misses the resume.
     1_395_330_530_991,
 ];
 

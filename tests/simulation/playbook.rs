@@ -2,7 +2,7 @@
 //! the stop while another signer has the key, and lifts it again. It checks these properties:
 //!
 //! 1. The cosigners converge by themselves, also after one was cut off or restored. The exception
-//!    is a pause that too few of them hold to pass it on, which a second `resume` lifts.
+//!    is a pause that a fault has left on too few of them to pass it on. A second `resume` lifts it.
 //! 2. A stop that was reported as done holds, and a lifted one does not return.
 //! 3. No repeated or delayed command lifts a later stop, and a lifting carries its floor.
 //! 4. Simultaneous commands all succeed, and only an export needs more
@@ -151,8 +151,6 @@ impl Playbook {
 
         self.succeed(&impose, &self.members()).await;
         self.converge(Some(stop)).await;
-        let has_one_number = |world: &World| world.members_with_a_later_pause().is_empty();
-        self.wait_until("simultaneous pauses get one number", has_one_number).await;
         self.handle.with(|world| world.stop_other_signer(true)).await;
         self.succeed(&lift, &self.members()).await;
         self.converge(None).await;
@@ -169,11 +167,18 @@ impl Playbook {
             }
         };
 
-        if self.rng.per_mille(300) && self.try_under_faults(&command).await {
+        let has_faults = self.rng.per_mille(300);
+        if has_faults && self.try_under_faults(&command).await {
             return;
         }
         let members = if stop == Stop::Export { self.members() } else { self.quorum().await };
         self.succeed(&command, &members).await;
+
+        if !has_faults
+            && !self.handle.with(|world| world.members_with_a_later_pause()).await.is_empty()
+        {
+            self.fail("simultaneous pauses get one number".to_owned()).await;
+        }
     }
 
     async fn remove_and_add_again(&mut self) {
@@ -414,7 +419,7 @@ impl World {
     }
 
     /// The cosigners that hold the pause under a later number than the rest, if they are too few to
-    /// pass it on. Simultaneous commands can make one cosigner lower its ceiling, which is a new stop.
+    /// pass it on. A fault can cut a cosigner off between lowering its ceiling and telling its peers.
     fn members_with_a_later_pause(&self) -> Vec<MemberId> {
         let number =
             |own: &Process| Some(Occasion::from_record(own.engine.proven_record(chain())?).pause);

@@ -2,13 +2,26 @@
 
 use super::{ChainState, Participant};
 use crate::added_key::{latest_recovery, note_use};
+use crate::key::ChainKey;
 use crate::protocol::KnownWatermark;
 use crate::types::{ChainId, UnixMillis};
 use crate::watermark::{PeerReport, Reports, Transition, converge};
 
 impl ChainState {
+    /// The reports of connected holders. A later generation without one of them does not set the
+    /// threshold yet, because a stop that only the leaving holder has could then spread.
     pub(super) fn reports<'r>(&self, peer_reports: &'r [PeerReport]) -> Reports<'r> {
-        Reports { peer_reports, threshold: self.weakest_threshold(), min_generation: 0 }
+        let drops_a_holder = |key: &ChainKey| {
+            key.generation > self.key.generation && !key.members.is_superset(&self.key.members)
+        };
+        let thresholds =
+            self.generations().filter(|key| !drops_a_holder(key)).map(|it| it.threshold);
+        let weakest = thresholds.min_by_key(|threshold| threshold.required_limit_reports());
+        Reports {
+            peer_reports,
+            threshold: weakest.unwrap_or(self.key.threshold),
+            min_generation: 0,
+        }
     }
 
     /// Makes a transition the current record, before it is written.

@@ -186,7 +186,8 @@ impl Participant {
         let Some(state) = self.chains.get(chain).filter(|state| !state.is_unreadable) else {
             return true;
         };
-        let event = KeyEvent::Recover(state.reports(peer_reports));
+        let threshold = state.weakest_threshold();
+        let event = KeyEvent::Recover(Reports { peer_reports, threshold, min_generation: 0 });
         let ceiling = transition(Some(&state.record), event, now)
             .ok()
             .and_then(|next| next.record().ceiling());

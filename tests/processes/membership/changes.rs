@@ -216,11 +216,11 @@ fn removal_waits_while_one_cosigner_has_a_pause_that_would_spread() {
     }
 
     let finding = || wait_finding(&cluster, 1, "change_waits");
-    wait::until(CHANGE_TIMEOUT, finding, || finding().contains("stopped only on cosigner 4"));
+    wait::until(CHANGE_TIMEOUT, finding, || finding().contains("only on cosigner 4"));
     signs(&mut node, 6);
 
     for id in [1, 2, 4] {
-        run_ok(cluster.home(id), &["resume"], "");
+        run_ok(cluster.home(id), &["resume", "--stopped-at", "5"], "");
     }
     wait_change_complete(&cluster, &[1, 2, 4]);
     signs(&mut node, 7);

@@ -13,9 +13,8 @@ use crate::call::CallError;
 use crate::wire_text::{AWAITS_OPERATOR, Refusal};
 
 /// What an operator can do about [`CustodyError::StoppedAlone`].
-pub const STOPPED_ALONE_REMEDY: &str = "Lift a pause with `cosigner resume` on a threshold of \
-    cosigners, and any other stop as `cosigner status` shows there. A cosigner that is leaving can \
-    be shut down instead";
+pub const STOPPED_ALONE_REMEDY: &str =
+    "lift that stop, or pause all cosigners alike. See docs/membership.md#a-stop-on-one-cosigner";
 
 /// Why a run created no shares or did not finish. The existing shares keep signing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -133,8 +132,8 @@ pub enum CustodyError {
     NotServing(Vec<MemberId>),
     /// Too few holders have a stop to spread it, but that may not hold after the change.
     #[error(
-        "chain {chain} is paused or stopped only on {}, and this change could stop it everywhere. \
-         {STOPPED_ALONE_REMEDY}. Then run this command again",
+        "chain {chain} has a ceiling or stop that is only on {}, and this change could spread it. \
+         Before you run this command again, {STOPPED_ALONE_REMEDY}",
         name_members(members)
     )]
     StoppedAlone { chain: ChainId, members: Vec<MemberId> },

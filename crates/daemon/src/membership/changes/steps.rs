@@ -363,7 +363,7 @@ impl ChangeKeeper {
             }
             Err(CustodyError::StoppedAlone { chain, members }) => {
                 let text = format!(
-                    "the change is waiting, because chain {chain} is paused or stopped only on {}",
+                    "chain {chain} has a ceiling or stop that is only on {}, and could spread",
                     name_members(&members)
                 );
                 return waiting_status(text, STOPPED_ALONE_REMEDY);

@@ -149,7 +149,7 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
             }
             if next != current {
                 all.check_serving(&current, &next)?;
-                self.check_stops(chain, &current, &wanted).await?;
+                self.check_stops(chain, &current, &wanted, &all).await?;
             }
 
             let dealers = choose_dealers(cluster_key, newest, &next, &all)?;
@@ -168,13 +168,15 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
         chain: &ChainId,
         current: &Holders,
         wanted: &Holders,
+        all: &ClusterView,
     ) -> Result<(), CustodyError> {
         if current.threshold.required_limit_reports() == 1 {
             return Ok(());
         }
 
         let call = Call::Marks { chain: chain.clone() };
-        let mut replies = self.ask_others(current.members.iter().copied(), &call).await;
+        let online = current.members.iter().filter(|member| all.holdings.contains_key(member));
+        let mut replies = self.ask_others(online.copied(), &call).await;
         replies.push((self.me, Ok(self.answer(self.me, call).await)));
         replies.retain(|(member, reply)| {
             wanted.members.contains(member) || matches!(reply, Ok(CallReply::Marks(_)))

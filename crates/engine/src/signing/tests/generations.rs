@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cosigner_core::frost::deal::deal;
-use cosigner_core::types::{ClusterKey, Incarnation, MemberId, SetupHash, Threshold};
+use cosigner_core::types::{ClusterKey, Height, Incarnation, MemberId, SetupHash, Threshold};
 use rand_core::TryRng as _;
 
 use super::cluster::{Cluster, TestRng, chain, id, precommit, prevote};
@@ -85,6 +85,18 @@ fn signing_continues_during_a_rolling_reshare() {
         }
         assert!(cluster.observer.failures.is_empty(), "{:?}", cluster.observer.failures);
     }
+}
+
+#[test]
+fn pause_of_a_leaving_holder_does_not_spread_while_the_next_shares_are_stored() {
+    let mut cluster = Cluster::new(3, 4);
+    let (old, new) = (initial_keys(&cluster), deal_generation([3; 32], 3, 3, 2));
+    new.keys().for_each(|member| cluster.set_generations(*member, &old, &[&new]));
+
+    cluster.command(id(4), KeyCommand::Pause { ceiling: Height::new(6).unwrap(), after: 0 });
+    cluster.run();
+    assert!(cluster.cosigners[&id(4)].file.record().ceiling().is_some());
+    assert!(cluster.signs(id(1), prevote(7, 1, 6)));
 }
 
 #[test]

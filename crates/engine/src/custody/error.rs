@@ -13,8 +13,8 @@ use crate::call::CallError;
 use crate::wire_text::{AWAITS_OPERATOR, Refusal};
 
 /// What an operator can do about [`CustodyError::StoppedAlone`].
-pub const STOPPED_ALONE_REMEDY: &str =
-    "lift that stop, or pause all cosigners alike. See docs/membership.md#a-stop-on-one-cosigner";
+pub const STOPPED_ALONE_REMEDY: &str = "lift that stop, unless the chain should stay paused. See \
+    docs/membership.md#a-stop-on-one-cosigner";
 
 /// Why a run created no shares or did not finish. The existing shares keep signing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

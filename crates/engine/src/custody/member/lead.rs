@@ -149,7 +149,7 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
             }
             if next != current {
                 all.check_serving(&current, &next)?;
-                self.check_stops(chain, &current, &wanted, &all).await?;
+                self.check_stops(chain, &current, &next, &all).await?;
             }
 
             let dealers = choose_dealers(cluster_key, newest, &next, &all)?;
@@ -162,12 +162,12 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
     }
 
     /// Checks that no holder has a stop that the others have not adopted, because it could stop the
-    /// chain under the next threshold. The holders that are leaving need not answer.
+    /// chain under the next threshold. The holders that leave in this step need not answer.
     async fn check_stops(
         &self,
         chain: &ChainId,
         current: &Holders,
-        wanted: &Holders,
+        next: &Holders,
         all: &ClusterView,
     ) -> Result<(), CustodyError> {
         if current.threshold.required_limit_reports() == 1 {
@@ -179,7 +179,7 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
         let mut replies = self.ask_others(online.copied(), &call).await;
         replies.push((self.me, Ok(self.answer(self.me, call).await)));
         replies.retain(|(member, reply)| {
-            wanted.members.contains(member) || matches!(reply, Ok(CallReply::Marks(_)))
+            next.members.contains(member) || matches!(reply, Ok(CallReply::Marks(_)))
         });
         let records = answers_of_all(replies, |reply| match &reply {
             CallReply::Marks(None) => Ok(None),

@@ -120,13 +120,15 @@ const RARE_SEEDS: [u64; 7] = [
     395_330_537_156,
 ];
 
-const RARE_PLAYBOOK_SEEDS: [u64; 4] = [
+const RARE_PLAYBOOK_SEEDS: [u64; 5] = [
     // A member restarts between two exports.
     1_000_000_200_194,
     // A removal calls members that are reloading.
     1_000_000_200_074,
     // A removal reaches a member whose partition ends early.
     1_000_000_200_163,
+    // Two cosigners execute a resume, while the other two move on to a higher one.
+    1_395_330_530_038,
     // One cosigner lowers its ceiling in simultaneous pauses, and then misses the resume.
     1_395_330_530_991,
 ];

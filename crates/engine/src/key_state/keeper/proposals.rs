@@ -4,7 +4,7 @@
 //! trust that call: each holder collects the approvals itself. A cosigner that is offline at that
 //! time learns the key's new state from its peers.
 
-use cosigner_core::types::Height;
+use cosigner_core::types::{ChainId, Height};
 use cosigner_core::watermark::ledger::Occasion;
 use futures_util::future::join;
 
@@ -102,6 +102,11 @@ impl KeyKeeper {
             Ok(_) | Err(CallError::Rejected(_)) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// The last proposal that this process has executed for a chain.
+    pub(in crate::key_state) fn last_applied(&self, chain: &ChainId) -> Option<ChainProposal> {
+        lock(&self.proposals).applied(chain).cloned()
     }
 
     /// The proposals that are waiting for approvals on the peers.

@@ -25,6 +25,8 @@ pub(super) struct Approved<'s> {
     agreed_at: Option<Instant>,
     /// The ID of the last proposal that each holder had applied before this approval.
     applied_before: Vec<Option<u64>>,
+    /// The same for this cosigner.
+    own_applied_before: Option<u64>,
 }
 
 fn applied_ids(holders: &HolderReports) -> Vec<Option<u64>> {
@@ -46,10 +48,18 @@ impl Session<'_> {
         let before = self.holders().await?;
         let proposal = before.proposal(self.chain, action);
         self.start_acting()?;
+        let own_applied_before = self.keeper.last_applied(self.chain).map(|applied| applied.id);
         self.keeper.approve(&proposal, scope.map(|scope| scope.occasion)).await?;
 
         let (holders, applied_before) = (self.holders().await?, applied_ids(&before));
-        Ok(Approved { session: self, proposal, holders, agreed_at: None, applied_before })
+        Ok(Approved {
+            session: self,
+            proposal,
+            holders,
+            agreed_at: None,
+            applied_before,
+            own_applied_before,
+        })
     }
 }
 
@@ -109,6 +119,20 @@ impl Approved<'_> {
         }
         Ok(is_reached
             || self.agreed_at.is_some_and(|at| self.session.keeper.elapsed(at) > APPLY_TIMEOUT))
+    }
+
+    /// Whether this cosigner has dropped its approval to execute a resume at another height, while
+    /// peers are still waiting for it. That resume may have reached too few of them to take effect.
+    pub(super) fn is_displaced_by_resume(&self) -> bool {
+        let keeper = self.session.keeper;
+        let approvers = self.holders.approvers(&self.proposal);
+        let is_new_resume = |applied: ChainProposal| {
+            matches!(applied.action, ChainAction::Resume(_))
+                && applied != self.proposal
+                && Some(applied.id) != self.own_applied_before
+        };
+        let is_missed = !approvers.is_empty() && !approvers.contains(&keeper.me);
+        is_missed && keeper.last_applied(self.session.chain).is_some_and(is_new_resume)
     }
 
     pub(super) fn waiting_message(&self) -> String {

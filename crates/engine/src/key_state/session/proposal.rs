@@ -121,18 +121,24 @@ impl Approved<'_> {
             || self.agreed_at.is_some_and(|at| self.session.keeper.elapsed(at) > APPLY_TIMEOUT))
     }
 
-    /// Whether this cosigner has dropped its approval to execute a resume at another height, while
-    /// peers are still waiting for it. That resume may have reached too few of them to take effect.
+    /// Whether peers are waiting for this approval, because a resume at another height has got in
+    /// the way. Executing that resume drops the approval, and gives later proposals another ID. It
+    /// may have reached too few cosigners to take effect.
     pub(super) fn is_displaced_by_resume(&self) -> bool {
-        let keeper = self.session.keeper;
-        let approvers = self.holders.approvers(&self.proposal);
+        let Session { keeper, chain, .. } = *self.session;
+        let waiting = self.holders.approvers(&self.holders.proposal(chain, self.proposal.action));
+        if waiting.is_empty() || waiting.contains(&keeper.me) {
+            return false;
+        }
+
+        // An approval that was dropped for any other reason, such as a pause, must stay dropped.
         let is_new_resume = |applied: ChainProposal| {
             matches!(applied.action, ChainAction::Resume(_))
                 && applied != self.proposal
                 && Some(applied.id) != self.own_applied_before
         };
-        let is_missed = !approvers.is_empty() && !approvers.contains(&keeper.me);
-        is_missed && keeper.last_applied(self.session.chain).is_some_and(is_new_resume)
+        self.holders.approvers(&self.proposal).contains(&keeper.me)
+            || keeper.last_applied(chain).is_some_and(is_new_resume)
     }
 
     pub(super) fn waiting_message(&self) -> String {

@@ -595,7 +595,12 @@ impl ChainState {
     /// Of the thresholds of all generations that this cosigner holds, the one that needs the fewest
     /// peers to report a limit, such as a ceiling, before that limit counts.
     fn weakest_threshold(&self) -> Threshold {
-        let all = self.generations().map(|key| key.threshold);
+        self.weakest_threshold_among(|_| true)
+    }
+
+    /// The same among the generations that match.
+    fn weakest_threshold_among(&self, matches: impl Fn(&ChainKey) -> bool) -> Threshold {
+        let all = self.generations().filter(|key| matches(key)).map(|key| key.threshold);
         all.min_by_key(|threshold| threshold.required_limit_reports()).unwrap_or(self.key.threshold)
     }
 

@@ -14,14 +14,8 @@ impl ChainState {
         let drops_a_holder = |key: &ChainKey| {
             key.generation > self.key.generation && !key.members.is_superset(&self.key.members)
         };
-        let thresholds =
-            self.generations().filter(|key| !drops_a_holder(key)).map(|it| it.threshold);
-        let weakest = thresholds.min_by_key(|threshold| threshold.required_limit_reports());
-        Reports {
-            peer_reports,
-            threshold: weakest.unwrap_or(self.key.threshold),
-            min_generation: 0,
-        }
+        let threshold = self.weakest_threshold_among(|key| !drops_a_holder(key));
+        Reports { peer_reports, threshold, min_generation: 0 }
     }
 
     /// Makes a transition the current record, before it is written.

@@ -90,7 +90,7 @@ impl<'a> Round<'a> {
             || legacy::is_undecided(own.unwrap_or(&Record::never_signed(now)), self)
     }
 
-    /// The same round, if one peer's report confirmed a stop.
+    /// The same round, in which one peer's report is enough to adopt a stop.
     pub(in crate::watermark) const fn trusting(self) -> Self {
         Self { quorums: Quorums { reports: 1, ..self.quorums }, ..self }
     }

@@ -356,7 +356,7 @@ impl HolderReports {
     }
 
     /// Whether one holder's stop spreads to the others, because they tolerate no malicious one.
-    pub fn adopt_single_reports(&self) -> bool {
+    pub fn is_one_report_enough(&self) -> bool {
         let n = u16::try_from(self.holders.len()).ok();
         let threshold = n.and_then(|n| Threshold::new(self.threshold, n).ok());
         threshold.is_none_or(|threshold| threshold.required_limit_reports() == 1)

@@ -130,7 +130,7 @@ pub enum CustodyError {
         members_and_verb(.0, "is", "are"), if .0.len() == 1 { "it is" } else { "they are" }
     )]
     NotServing(Vec<MemberId>),
-    /// Too few holders have a stop to spread it, but that may not hold after the change.
+    /// These holders have a stop that their peers have not adopted. The change could spread it.
     #[error(
         "chain {chain} has a ceiling or stop that is only on {}, and this change could spread it. \
          Before you run this command again, {STOPPED_ALONE_REMEDY}",

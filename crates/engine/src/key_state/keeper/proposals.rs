@@ -44,7 +44,7 @@ impl KeyKeeper {
         // A holder that has first applied a simultaneous command's higher ceiling now has a later
         // number than the rest. If it missed the `resume`, it would stay paused. Applying the pause
         // again gives that number to all holders.
-        if proposal.action == ChainAction::Pause(None) && !holders.adopt_single_reports() {
+        if proposal.action == ChainAction::Pause(None) && !holders.is_one_report_enough() {
             self.apply_on_all(&call, &holders).await?;
         }
         Ok(())

@@ -71,7 +71,7 @@ impl KeyKeeper {
     /// This cosigner's report. Applying a proposal drops its approval, so a report that is read at
     /// the same time could show neither. In that case, the report is read again.
     pub(super) async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
-        let applied = || lock(&self.proposals).applied(chain).map(|proposal| proposal.id);
+        let applied = || self.last_applied(chain).map(|proposal| proposal.id);
         loop {
             let before = applied();
             let report = self.read_report(chain, before).await;

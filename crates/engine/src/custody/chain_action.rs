@@ -395,6 +395,27 @@ impl HolderReports {
         self.approvers(proposal).len() >= self.threshold.into()
     }
 
+    /// Whether peers are waiting for the approval that `me` gave to `own`, because a resume at
+    /// another height has got in the way. `executed` is the last proposal that `me` has executed
+    /// since. Executing a resume drops the approval, and gives later proposals another ID, although
+    /// it may have reached too few cosigners to take effect.
+    pub fn is_displaced_by_resume(
+        &self,
+        me: MemberId,
+        own: &ChainProposal,
+        executed: Option<&ChainProposal>,
+    ) -> bool {
+        let waiting = self.approvers(&self.proposal(&own.chain, own.action));
+        if waiting.is_empty() || waiting.contains(&me) {
+            return false;
+        }
+
+        // An approval that was dropped for any other reason, such as a pause, must stay dropped.
+        let is_other_resume =
+            |it: &ChainProposal| matches!(it.action, ChainAction::Resume(_)) && it != own;
+        self.approvers(own).contains(&me) || executed.is_some_and(is_other_resume)
+    }
+
     /// The highest watermark. Staged keys are skipped, because their watermark is not a signature.
     pub fn highest(&self) -> Option<Hrs> {
         let signers = self.reports().filter(|report| report.state != HolderState::Staged);

@@ -84,6 +84,36 @@ fn approval_ends_on_expiry_withdrawal_or_another_executed_proposal() {
 }
 
 #[test]
+fn approvals_of_one_resume_under_two_ids_move_to_the_lower_id() {
+    let [lower, higher] = [1, 2].map(|id| proposal(id, ChainAction::Resume(Some(9))));
+    let [first, second] = [1, 2].map(|id| MemberId::new(id).unwrap());
+
+    let split = approving([Some(&higher), Some(&lower), None]);
+    assert!(split.is_displaced_by_resume(first, &higher, None));
+    assert!(!split.is_displaced_by_resume(second, &lower, None));
+    assert_eq!(split.proposal(&higher.chain, higher.action), lower);
+
+    let other_height = proposal(1, ChainAction::Resume(Some(8)));
+    let apart = approving([Some(&higher), Some(&other_height), None]);
+    assert!(!apart.is_displaced_by_resume(first, &higher, None));
+}
+
+#[test]
+fn dropped_approval_of_a_resume_is_repeated_only_after_another_resume() {
+    let own = proposal(1, ChainAction::Resume(Some(9)));
+    let (lower, pause) =
+        (proposal(2, ChainAction::Resume(Some(8))), proposal(3, ChainAction::Pause(None)));
+    let me = MemberId::new(1).unwrap();
+
+    let waiting = approving([None, Some(&own), None]);
+    assert!(waiting.is_displaced_by_resume(me, &own, Some(&lower)));
+    for executed in [None, Some(&pause), Some(&own)] {
+        assert!(!waiting.is_displaced_by_resume(me, &own, executed), "{executed:?}");
+    }
+    assert!(!approving([None; 3]).is_displaced_by_resume(me, &own, Some(&lower)));
+}
+
+#[test]
 fn agreed_removal_is_valid_once_within_the_grace_period() {
     let mut approvals = ChainApprovals::default();
     let now = Instant::now();

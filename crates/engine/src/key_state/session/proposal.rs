@@ -121,24 +121,12 @@ impl Approved<'_> {
             || self.agreed_at.is_some_and(|at| self.session.keeper.elapsed(at) > APPLY_TIMEOUT))
     }
 
-    /// Whether peers are waiting for this approval, because a resume at another height has got in
-    /// the way. Executing that resume drops the approval, and gives later proposals another ID. It
-    /// may have reached too few cosigners to take effect.
+    /// See [`HolderReports::is_displaced_by_resume`].
     pub(super) fn is_displaced_by_resume(&self) -> bool {
         let Session { keeper, chain, .. } = *self.session;
-        let waiting = self.holders.approvers(&self.holders.proposal(chain, self.proposal.action));
-        if waiting.is_empty() || waiting.contains(&keeper.me) {
-            return false;
-        }
-
-        // An approval that was dropped for any other reason, such as a pause, must stay dropped.
-        let is_new_resume = |applied: ChainProposal| {
-            matches!(applied.action, ChainAction::Resume(_))
-                && applied != self.proposal
-                && Some(applied.id) != self.own_applied_before
-        };
-        self.holders.approvers(&self.proposal).contains(&keeper.me)
-            || keeper.last_applied(chain).is_some_and(is_new_resume)
+        let executed =
+            keeper.last_applied(chain).filter(|it| Some(it.id) != self.own_applied_before);
+        self.holders.is_displaced_by_resume(keeper.me, &self.proposal, executed.as_ref())
     }
 
     pub(super) fn waiting_message(&self) -> String {

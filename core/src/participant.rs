@@ -35,7 +35,7 @@ use crate::key::ChainKey;
 use crate::privval::{Extension, Fields};
 use crate::protocol::{CarriedExtension, Failure, KnownSigners, Part, ShareRequest, SigningSet};
 use crate::provenance::{Agreements, Hold};
-use crate::recovery::IncarnationLogs;
+use crate::recovery::{Holders, IncarnationLogs};
 use crate::state_current::StateCurrent;
 use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, quorums_intersect,
@@ -602,6 +602,22 @@ impl ChainState {
     fn weakest_threshold_among(&self, matches: impl Fn(&ChainKey) -> bool) -> Threshold {
         let all = self.generations().filter(|key| matches(key)).map(|key| key.threshold);
         all.min_by_key(|threshold| threshold.required_limit_reports()).unwrap_or(self.key.threshold)
+    }
+
+    /// The holders of the latest generation. `None` if an earlier one could rely on the report of a
+    /// holder that is leaving. If it needs more reports, enough remain without that holder's.
+    fn latest_holders(&self) -> Option<Holders> {
+        let latest = self.generations().max_by_key(|key| key.generation)?;
+        let is_covered = |key: &Arc<ChainKey>| {
+            let leaving = key.members.difference(&latest.members).count();
+            let needed = latest.threshold.required_limit_reports();
+            leaving == 0 || key.threshold.required_limit_reports() >= needed + leaving
+        };
+        (!latest.is_whole() && self.generations().all(is_covered)).then(|| Holders {
+            members: latest.members.clone(),
+            threshold: latest.threshold,
+            generation: latest.generation,
+        })
     }
 
     /// Whether a write at or above `hrs` has completed.

@@ -12,6 +12,7 @@
 //! detect one that is too low.
 //!
 //! - `answers` decides whose answers are needed.
+//! - `former_holders` keeps the stop of a leaving cosigner from spreading.
 //! - `incarnation_log` shows whether a disk has missed a start.
 //! - `unserved` tracks and reports the chains that this cosigner does not sign for.
 //!
@@ -21,6 +22,7 @@
 mod answers;
 #[cfg(test)]
 mod answers_tests;
+mod former_holders;
 mod incarnation_log;
 mod unserved;
 
@@ -34,6 +36,7 @@ use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Mark, Record, Reports, Transition};
 use answers::RecoveryAnswers;
 pub use answers::{IgnoreReason, Progress};
+pub(crate) use former_holders::Holders;
 pub use incarnation_log::{IncarnationLog, IncarnationLogs, entries};
 pub use unserved::{UnservedChains, UnservedKey, UnservedWatermark};
 
@@ -150,6 +153,7 @@ impl Recovery {
             known_signers(participant, unserved),
             participant.required_limit_reports(),
         );
+        self.answers.set_holders(participant.latest_holders());
         Some(match self.answers.add_answer(from, answer, participant.incarnations()) {
             Progress::Wait if self.is_confirmed(participant, now) => Progress::Enough,
             progress => progress,

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checkpoint, Participant};
+use super::{ChainState, Checkpoint, Participant};
 use crate::protocol::KnownWatermark;
-use crate::recovery::{Findings, IncarnationLogs};
+use crate::recovery::{Findings, Holders, IncarnationLogs};
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
@@ -138,6 +138,14 @@ impl Participant {
         let all =
             self.chains.values().map(|state| state.weakest_threshold().required_limit_reports());
         all.max().unwrap_or(1)
+    }
+
+    /// For each split key, the holders whose reports alone decide its stops.
+    pub(crate) fn latest_holders(&self) -> BTreeMap<(ChainId, KeyId), Holders> {
+        let holders = |(chain, state): (&ChainId, &ChainState)| {
+            Some(((chain.clone(), state.key.id), state.latest_holders()?))
+        };
+        self.chains.iter().filter_map(holders).collect()
     }
 
     pub(crate) fn keys(&self) -> Vec<(ChainId, KeyId)> {

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{IncarnationLogs, entries};
+use super::{Holders, IncarnationLogs, entries};
 use crate::added_key::without_undecided_stop;
 use crate::protocol::{KnownSigners, KnownWatermark, PeerKnowledge, RecoveryAnswer, RecoveryBody};
 use crate::state_current::Resumption;
@@ -30,6 +30,8 @@ pub(super) struct RecoveryAnswers {
     asked: Incarnation,
     /// The members that may have signed, according to this cosigner's own disk.
     signers: KnownSigners,
+    /// The keys for which this disk can tell a former holder from a current one.
+    holders: BTreeMap<(ChainId, KeyId), Holders>,
     /// How many peers must report that a machine was replaced or that a member has left.
     required_reports: usize,
     /// The members whose disks have missed a start.
@@ -128,6 +130,7 @@ impl RecoveryAnswers {
             needed,
             asked,
             signers: KnownSigners::default(),
+            holders: BTreeMap::new(),
             required_reports: 1,
             stale: BTreeSet::new(),
             received: BTreeMap::new(),
@@ -141,6 +144,10 @@ impl RecoveryAnswers {
     pub(super) fn set_signers(&mut self, signers: KnownSigners, required_reports: usize) {
         self.signers = signers;
         self.required_reports = required_reports;
+    }
+
+    pub(super) fn set_holders(&mut self, holders: BTreeMap<(ChainId, KeyId), Holders>) {
+        self.holders = holders;
     }
 
     /// Whether every signature that this cosigner may have contributed to is known to a peer that
@@ -444,10 +451,15 @@ impl RecoveryAnswers {
             let PeerReport { record, is_served } = known.to_report(now);
             let is_stale = self.stale.contains(member);
             let record = if is_stale { record.without_undecided_approvals() } else { record };
-            PeerReport { record, is_served }
+            let peer = PeerReport { record, is_served };
+            (*member, without_undecided_stop(peer, now))
         };
 
-        matching.map(to_report).map(|peer| without_undecided_stop(peer, now)).collect()
+        let mut reports: Vec<_> = matching.map(to_report).collect();
+        if let Some(holders) = self.holders.get(&(chain.clone(), *key)) {
+            holders.remove_other_stops(&mut reports);
+        }
+        reports.into_iter().map(|(_, report)| report).collect()
     }
 
     /// Every incarnation of a peer in any answer, including ignored answers.

@@ -99,6 +99,43 @@ fn pause_of_a_leaving_holder_does_not_spread_while_the_next_shares_are_stored() 
     assert!(cluster.signs(id(1), prevote(7, 1, 6)));
 }
 
+/// The last cosigner is removed while it is offline, and returns with a pause that only it has.
+/// Cosigner 1 then reboots at each stage of the removal. Returns whether it has adopted the pause.
+fn adopts_pause_of_leaving_holder(t: u16, n: u16) -> [bool; 3] {
+    [0, 1, 2].map(|stage| {
+        let mut cluster = Cluster::new(t, n);
+        let (old, new) = (initial_keys(&cluster), deal_generation([3; 32], t, n - 1, 2));
+        let stages: [(&Keys, &[&Keys]); 3] = [(&old, &[&new]), (&new, &[&old]), (&new, &[])];
+        let (key, others) = stages[stage];
+
+        let leaving = id(n.into());
+        for member in new.keys() {
+            cluster.cut(*member, leaving);
+            cluster.set_generations(*member, key, others);
+        }
+        cluster.command(leaving, KeyCommand::Pause { ceiling: Height::new(6).unwrap(), after: 0 });
+        cluster.run();
+        assert!(cluster.cosigners[&leaving].file.record().ceiling().is_some());
+
+        cluster.reboot(id(1));
+        cluster.set_generations(id(1), key, others);
+        cluster.join(id(1), &Vec::from_iter((2..=n.into()).rev().map(id)));
+        assert!(cluster.is_state_current(id(1)), "stage {stage}");
+        cluster.cosigners[&id(1)].file.record().ceiling().is_some()
+    })
+}
+
+#[test]
+fn pause_of_a_leaving_holder_does_not_spread_through_state_recovery() {
+    assert_eq!(adopts_pause_of_leaving_holder(3, 4), [false; 3]);
+}
+
+/// In 2-of-3, the leaving cosigner may be the only other one that has approved a pause.
+#[test]
+fn pause_of_a_leaving_holder_counts_while_its_generation_relies_on_one_report() {
+    assert_eq!(adopts_pause_of_leaving_holder(2, 3), [true, true, false]);
+}
+
 #[test]
 fn share_generations_use_one_watermark_and_cannot_double_sign() {
     let mut cluster = Cluster::new(2, 3);

@@ -604,19 +604,19 @@ impl ChainState {
         all.min_by_key(|threshold| threshold.required_limit_reports()).unwrap_or(self.key.threshold)
     }
 
-    /// The holders of the latest generation. `None` if an earlier one could rely on the report of a
-    /// holder that is leaving. If it needs more reports, enough remain without that holder's.
+    /// The holders of the latest generation, or `None` for a whole key.
     fn latest_holders(&self) -> Option<Holders> {
         let latest = self.generations().max_by_key(|key| key.generation)?;
-        let is_covered = |key: &Arc<ChainKey>| {
-            let leaving = key.members.difference(&latest.members).count();
-            let needed = latest.threshold.required_limit_reports();
-            leaving == 0 || key.threshold.required_limit_reports() >= needed + leaving
-        };
-        (!latest.is_whole() && self.generations().all(is_covered)).then(|| Holders {
+        let needed = latest.threshold.required_limit_reports();
+
+        // A stop that an earlier generation would adopt must keep enough reports for the latest.
+        let with_leavers = self.generations().filter(|key| !key.members.is_subset(&latest.members));
+        let spare =
+            with_leavers.map(|key| key.threshold.required_limit_reports().saturating_sub(needed));
+        (!latest.is_whole()).then(|| Holders {
             members: latest.members.clone(),
-            threshold: latest.threshold,
             generation: latest.generation,
+            max_ignored: spare.min().unwrap_or(usize::MAX),
         })
     }
 

@@ -140,7 +140,7 @@ impl Participant {
         all.max().unwrap_or(1)
     }
 
-    /// For each split key, the holders whose reports alone decide its stops.
+    /// The holders of the latest generation of each split key.
     pub(crate) fn latest_holders(&self) -> BTreeMap<(ChainId, KeyId), Holders> {
         let holders = |(chain, state): (&ChainId, &ChainState)| {
             Some(((chain.clone(), state.key.id), state.latest_holders()?))

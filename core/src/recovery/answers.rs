@@ -30,7 +30,7 @@ pub(super) struct RecoveryAnswers {
     asked: Incarnation,
     /// The members that may have signed, according to this cosigner's own disk.
     signers: KnownSigners,
-    /// The keys for which this disk can tell a former holder from a current one.
+    /// The holders of each split key, according to this cosigner's own disk.
     holders: BTreeMap<(ChainId, KeyId), Holders>,
     /// How many peers must report that a machine was replaced or that a member has left.
     required_reports: usize,

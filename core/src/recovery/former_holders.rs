@@ -4,40 +4,41 @@
 //! else does. It may also have a pause or handover that the threshold tolerated while it was a
 //! holder, but that would stop the remaining cosigners.
 //!
-//! Such a stop is ignored only if the holders' answers would complete the same recovery after the
-//! removal. The stops are then as safe as in any cluster of those holders. Watermarks, liftings and
-//! suspensions always count.
+//! Ignoring that stop is safe, because a recovery adopts nothing until enough holders have answered,
+//! or the disk is known to be current. The same recovery would therefore end without the stop after
+//! the removal. Watermarks, liftings and suspensions always count.
 
 use std::collections::BTreeSet;
 
-use crate::types::{MemberId, Threshold};
+use crate::types::MemberId;
 use crate::watermark::PeerReport;
 
 /// The holders of the latest generation of a key on this disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Holders {
     pub(crate) members: BTreeSet<MemberId>,
-    pub(crate) threshold: Threshold,
     pub(crate) generation: u32,
+    /// How many other members' stops can be ignored without losing one that an earlier generation on
+    /// this disk would adopt.
+    pub(crate) max_ignored: usize,
 }
 
 impl Holders {
-    /// Removes the stops from the reports of all other members, if the holders' reports suffice.
+    /// Removes the stops from the reports of all other members, unless they may be needed.
     pub(super) fn remove_other_stops(&self, reports: &mut [(MemberId, PeerReport)]) {
-        let serving =
-            reports.iter().filter(|(from, it)| it.is_served && self.members.contains(from));
-        let have_holders_answered = serving.count() >= usize::from(self.threshold.intersecting());
         // A restored disk cannot tell who has held shares since.
-        let is_outdated =
-            reports.iter().any(|(_, it)| it.record.min_generation() > self.generation);
-        if !have_holders_answered || is_outdated {
+        if reports.iter().any(|(_, it)| it.record.min_generation() > self.generation) {
             return;
         }
 
-        for (_, report) in reports.iter_mut().filter(|(from, _)| !self.members.contains(from)) {
-            if let Some(record) = report.record.without_shared_stops() {
-                *report = PeerReport { record, is_served: false };
-            }
+        let others = reports.iter_mut().filter(|(from, _)| !self.members.contains(from));
+        let stopped: Vec<_> =
+            others.filter_map(|(_, it)| Some((it.record.without_shared_stops()?, it))).collect();
+        if stopped.len() > self.max_ignored {
+            return;
+        }
+        for (record, report) in stopped {
+            *report = PeerReport { record, is_served: false };
         }
     }
 }
@@ -45,7 +46,7 @@ impl Holders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Height, UnixMillis};
+    use crate::types::{Height, Threshold, UnixMillis};
     use crate::watermark::{KeyEvent, KeyState, Record, Reports, transition};
 
     const NOW: UnixMillis = UnixMillis(0);
@@ -86,7 +87,8 @@ mod tests {
         let id = |number| MemberId::new(number).unwrap();
         let members = (1..=threshold.n().into()).map(id).collect();
         let mut reports: Vec<_> = reports.into_iter().map(|(from, it)| (id(from), it)).collect();
-        Holders { members, threshold, generation: GENERATION }.remove_other_stops(&mut reports);
+        Holders { members, generation: GENERATION, max_ignored: 1 }
+            .remove_other_stops(&mut reports);
         merge(
             own,
             threshold,
@@ -117,17 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn stop_of_a_former_holder_counts_if_too_few_holders_answer() {
+    fn stops_of_more_former_holders_than_were_tolerated_count() {
         for former in stops().map(|stop| after(&active(), stop)) {
-            let idle = PeerReport { record: active(), is_served: false };
+            let reports = [(2, active()), (4, former.clone()), (5, former.clone())];
             assert_eq!(
-                state_in_3_of_3(vec![(2, idle), (4, former.clone().into())]),
+                state_in_3_of_3(reports.map(|(from, it)| (from, it.into())).into()),
                 former.state()
             );
-
-            let reports = vec![(2, active().into()), (4, former.clone().into())];
-            let recovered = recover(Some(&active()), Threshold::new(2, 3).unwrap(), reports);
-            assert_eq!(recovered.state(), former.state());
         }
     }
 

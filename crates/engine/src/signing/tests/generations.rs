@@ -100,11 +100,12 @@ fn pause_of_a_leaving_holder_does_not_spread_while_the_next_shares_are_stored() 
 }
 
 /// The last cosigner is removed while it is offline, and returns with a pause that only it has.
-/// Cosigner 1 then reboots at each stage of the removal. Returns whether it has adopted the pause.
+/// Only t holders remain. Cosigner 1 then reboots at each stage of the removal. Returns whether it
+/// has adopted the pause.
 fn adopts_pause_of_leaving_holder(t: u16, n: u16) -> [bool; 3] {
     [0, 1, 2].map(|stage| {
         let mut cluster = Cluster::new(t, n);
-        let (old, new) = (initial_keys(&cluster), deal_generation([3; 32], t, n - 1, 2));
+        let (old, new) = (initial_keys(&cluster), deal_generation([3; 32], t, t, 2));
         let stages: [(&Keys, &[&Keys]); 3] = [(&old, &[&new]), (&new, &[&old]), (&new, &[])];
         let (key, others) = stages[stage];
 
@@ -128,6 +129,25 @@ fn adopts_pause_of_leaving_holder(t: u16, n: u16) -> [bool; 3] {
 #[test]
 fn pause_of_a_leaving_holder_does_not_spread_through_state_recovery() {
     assert_eq!(adopts_pause_of_leaving_holder(3, 4), [false; 3]);
+    assert_eq!(adopts_pause_of_leaving_holder(4, 6), [false; 3]);
+}
+
+#[test]
+fn trusted_disk_ignores_the_pause_of_a_former_holder_that_alone_answers() {
+    let mut cluster = Cluster::new(3, 4);
+    let new = deal_generation([3; 32], 3, 3, 2);
+    new.keys().for_each(|member| cluster.cut(*member, id(4)));
+    cluster.command(id(4), KeyCommand::Pause { ceiling: Height::new(6).unwrap(), after: 0 });
+    cluster.run();
+    assert!(cluster.cosigners[&id(4)].file.record().ceiling().is_some());
+
+    cluster.crash(id(1));
+    cluster.trust_disk(id(1), id(1), cluster.disk(id(1)));
+    cluster.set_generations(id(1), &new, &[]);
+    cluster.join(id(1), &[id(4)]);
+    cluster.advance(Duration::from_secs(10));
+    assert!(cluster.is_state_current(id(1)));
+    assert_eq!(cluster.cosigners[&id(1)].file.record().ceiling(), None);
 }
 
 /// In 2-of-3, the leaving cosigner may be the only other one that has approved a pause.

@@ -395,25 +395,27 @@ impl HolderReports {
         self.approvers(proposal).len() >= self.threshold.into()
     }
 
-    /// Whether peers are waiting for the approval that `me` gave to `own`, because a resume at
-    /// another height has got in the way. `executed` is the last proposal that `me` has executed
-    /// since. Executing a resume drops the approval, and gives later proposals another ID, although
-    /// it may have reached too few cosigners to take effect.
-    pub fn is_displaced_by_resume(
+    /// Whether the command that approved the resume `own` on `me` may approve again. `executed` is
+    /// the last proposal that `me` has executed since. Another resume drops the approval, although it
+    /// may have reached too few cosigners to take effect. An approval that was withdrawn, replaced or
+    /// dropped for any other reason, such as a pause, must stay so.
+    pub fn may_repeat_resume(
         &self,
         me: MemberId,
         own: &ChainProposal,
         executed: Option<&ChainProposal>,
     ) -> bool {
-        let waiting = self.approvers(&self.proposal(&own.chain, own.action));
-        if waiting.is_empty() || waiting.contains(&me) {
-            return false;
-        }
+        let is_resume = |it: &ChainProposal| matches!(it.action, ChainAction::Resume(_));
+        let is_displaced = executed.is_some_and(|it| is_resume(it) && it != own);
+        self.members(|report| report.approved.as_ref().map_or(is_displaced, is_resume))
+            .contains(&me)
+    }
 
-        // An approval that was dropped for any other reason, such as a pause, must stay dropped.
-        let is_other_resume =
-            |it: &ChainProposal| matches!(it.action, ChainAction::Resume(_)) && it != own;
-        self.approvers(own).contains(&me) || executed.is_some_and(is_other_resume)
+    /// Whether peers have approved the action of `own`, under an ID that `me` has not. The ID changes
+    /// with each executed proposal, so simultaneous commands can get different ones.
+    pub fn is_waiting_for(&self, me: MemberId, own: &ChainProposal) -> bool {
+        let approvers = self.approvers(&self.proposal(&own.chain, own.action));
+        !approvers.is_empty() && !approvers.contains(&me)
     }
 
     /// The highest watermark. Staged keys are skipped, because their watermark is not a signature.

@@ -89,13 +89,14 @@ fn approvals_of_one_resume_under_two_ids_move_to_the_lower_id() {
     let [first, second] = [1, 2].map(|id| MemberId::new(id).unwrap());
 
     let split = approving([Some(&higher), Some(&lower), None]);
-    assert!(split.is_displaced_by_resume(first, &higher, None));
-    assert!(!split.is_displaced_by_resume(second, &lower, None));
+    assert!(split.is_waiting_for(first, &higher));
+    assert!(!split.is_waiting_for(second, &lower));
     assert_eq!(split.proposal(&higher.chain, higher.action), lower);
 
     let other_height = proposal(1, ChainAction::Resume(Some(8)));
     let apart = approving([Some(&higher), Some(&other_height), None]);
-    assert!(!apart.is_displaced_by_resume(first, &higher, None));
+    assert!(!apart.is_waiting_for(first, &higher));
+    assert!(!approving([None; 3]).is_waiting_for(first, &higher));
 }
 
 #[test]
@@ -105,12 +106,15 @@ fn dropped_approval_of_a_resume_is_repeated_only_after_another_resume() {
         (proposal(2, ChainAction::Resume(Some(8))), proposal(3, ChainAction::Pause(None)));
     let me = MemberId::new(1).unwrap();
 
-    let waiting = approving([None, Some(&own), None]);
-    assert!(waiting.is_displaced_by_resume(me, &own, Some(&lower)));
+    let dropped = approving([None, Some(&own), None]);
+    assert!(dropped.may_repeat_resume(me, &own, Some(&lower)));
     for executed in [None, Some(&pause), Some(&own)] {
-        assert!(!waiting.is_displaced_by_resume(me, &own, executed), "{executed:?}");
+        assert!(!dropped.may_repeat_resume(me, &own, executed), "{executed:?}");
     }
-    assert!(!approving([None; 3]).is_displaced_by_resume(me, &own, Some(&lower)));
+
+    assert!(approving([Some(&own), None, None]).may_repeat_resume(me, &own, None));
+    let replaced = approving([Some(&pause), Some(&own), None]);
+    assert!(!replaced.may_repeat_resume(me, &own, Some(&lower)));
 }
 
 #[test]

@@ -121,12 +121,17 @@ impl Approved<'_> {
             || self.agreed_at.is_some_and(|at| self.session.keeper.elapsed(at) > APPLY_TIMEOUT))
     }
 
-    /// See [`HolderReports::is_displaced_by_resume`].
-    pub(super) fn is_displaced_by_resume(&self) -> bool {
+    /// See [`HolderReports::may_repeat_resume`].
+    pub(super) fn may_repeat_resume(&self) -> bool {
         let Session { keeper, chain, .. } = *self.session;
         let executed =
             keeper.last_applied(chain).filter(|it| Some(it.id) != self.own_applied_before);
-        self.holders.is_displaced_by_resume(keeper.me, &self.proposal, executed.as_ref())
+        self.holders.may_repeat_resume(keeper.me, &self.proposal, executed.as_ref())
+    }
+
+    /// See [`HolderReports::is_waiting_for`].
+    pub(super) fn are_peers_waiting(&self) -> bool {
+        self.holders.is_waiting_for(self.session.keeper.me, &self.proposal)
     }
 
     pub(super) fn waiting_message(&self) -> String {

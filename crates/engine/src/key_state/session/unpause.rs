@@ -97,8 +97,9 @@ impl Session<'_> {
             && !approved.is_finished()?
             && !self.has_waited(started, AGREEMENT_TIMEOUT)
         {
-            if highest_proposed(&approved.holders) > above || approved.is_displaced_by_resume() {
-                above = above.max(highest_proposed(&approved.holders));
+            let highest = highest_proposed(&approved.holders);
+            if (highest > above || approved.are_peers_waiting()) && approved.may_repeat_resume() {
+                above = above.max(highest);
                 approved = self.approve(ChainAction::Resume(above), Some(scope)).await?;
             } else {
                 approved.poll().await?;

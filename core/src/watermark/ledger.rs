@@ -226,22 +226,6 @@ impl Record {
         ledger.applied_to(self)
     }
 
-    /// The record without its pauses, and left out instead of handed over, so that it stops no peer
-    /// and shows no use of the key either. `None` if it has no such stop, or if its stops are not
-    /// numbered yet, because a legacy record without a stop approves a lifting.
-    pub(crate) fn without_shared_stops(&self) -> Option<Self> {
-        let mut ledger = self.ledger();
-        let has_stop = ledger.pauses.latest().or(ledger.handovers.latest()).is_some();
-        if !has_stop || ledger.pauses.is_legacy || ledger.handovers.is_legacy {
-            return None;
-        }
-
-        ledger.left_out = ledger.inactive_since();
-        ledger.pauses.remove_through(u64::MAX);
-        ledger.handovers.remove_through(u64::MAX);
-        Some(ledger.applied_to(self.clone()))
-    }
-
     /// Whether both records have the same stops, liftings and first uses.
     pub(crate) fn has_key_state_of(&self, other: &Self) -> bool {
         let state = |record: &Self| (record.ledger(), record.state(), record.resumed_through());

@@ -141,6 +141,10 @@ impl Session<'_> {
     /// Call this just before the command takes effect.
     fn start_acting(&self) -> Result<()> {
         self.save(|checkpoint| checkpoint.has_acted = true);
+        self.check_not_cancelled()
+    }
+
+    fn check_not_cancelled(&self) -> Result<()> {
         if self.keeper.is_abandoned(self.operator) {
             return Err(cancelled());
         }

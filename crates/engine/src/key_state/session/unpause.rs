@@ -98,7 +98,11 @@ impl Session<'_> {
             && !self.has_waited(started, AGREEMENT_TIMEOUT)
         {
             let highest = highest_proposed(&approved.holders);
-            if (highest > above || approved.are_peers_waiting()) && approved.may_repeat_resume() {
+            let is_due = highest > above || approved.are_peers_waiting();
+            if is_due {
+                self.check_not_cancelled()?;
+            }
+            if is_due && approved.may_repeat_resume() {
                 above = above.max(highest);
                 approved = self.approve(ChainAction::Resume(above), Some(scope)).await?;
             } else {

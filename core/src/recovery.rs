@@ -12,7 +12,7 @@
 //! detect one that is too low.
 //!
 //! - `answers` decides whose answers are needed.
-//! - `former_holders` keeps the stop of a leaving cosigner from spreading.
+//! - `former_holders` ignores the stops and approvals of members without a share.
 //! - `incarnation_log` shows whether a disk has missed a start.
 //! - `unserved` tracks and reports the chains that this cosigner does not sign for.
 //!
@@ -258,8 +258,9 @@ impl Recovery {
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
+            let marks = answers.marks_for(&chain, &key);
             participant
-                .merge(&chain, &reports(&chain, &key), 0, found, now)
+                .merge(&chain, &reports(&chain, &key), &marks, 0, found, now)
                 .map(|transition| (chain, transition))
         };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();

@@ -217,7 +217,7 @@ impl Participant {
             KeyCommand::Raise(last) => self.raise(chain, &last, now),
             KeyCommand::Adopt { records, min_generation } => {
                 let reports: Vec<PeerReport> = records.into_iter().map(PeerReport::from).collect();
-                self.merge(chain, &reports, min_generation, Findings::default(), now)
+                self.merge(chain, &reports, &[], min_generation, Findings::default(), now)
             }
         };
         Ok(next.zip(self.chains.get_mut(chain)).map(|(next, state)| state.revise(next)))

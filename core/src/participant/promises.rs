@@ -212,13 +212,14 @@ impl Participant {
         Some(Transition::of_vote(state.record.clone()))
     }
 
-    /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the
-    /// generations of shares below `min_generation`. Returns the record to write, unless the file
-    /// already holds it.
+    /// I8: merges the record with the peers' records (`watermark::merge_records`) and any further
+    /// `marks`, and retires the generations of shares below `min_generation`. Returns the record to
+    /// write, unless the file already holds it.
     pub(crate) fn merge(
         &mut self,
         chain: &ChainId,
         peer_reports: &[PeerReport],
+        marks: &[Mark],
         min_generation: u32,
         findings: Findings,
         now: UnixMillis,
@@ -229,6 +230,7 @@ impl Participant {
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
         let own = findings.correct(own, reports, now);
         let next = transition(own.as_ref(), KeyEvent::Recover(reports), now).ok()?;
+        let next = next.raised_to(marks, now);
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.
         state.agreements.forget_through(next.record().hrs());

@@ -18,7 +18,7 @@ use crate::state_current::Resumption;
 use crate::types::{
     CertificatePin, ChainId, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis,
 };
-use crate::watermark::{InactiveReason, PeerReport};
+use crate::watermark::{InactiveReason, Mark, PeerReport};
 
 /// The answers to the state recovery of one incarnation.
 pub(super) struct RecoveryAnswers {
@@ -422,18 +422,30 @@ impl RecoveryAnswers {
         all.map(|reported| (reported.chain.clone(), reported.key)).collect()
     }
 
-    /// What the counted answers report about one chain and key.
+    /// The watermarks of one chain and key in all counted answers.
+    pub(super) fn marks_for(&self, chain: &ChainId, key: &KeyId) -> Vec<Mark> {
+        self.records_of(chain, key).filter_map(|(_, reported)| reported.mark.clone()).collect()
+    }
+
+    fn records_of(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+    ) -> impl Iterator<Item = (&MemberId, &KnownWatermark)> {
+        let all = self.counted_by_member().flat_map(|(member, answer)| {
+            answer.watermarks.iter().map(move |watermark| (member, watermark))
+        });
+        all.filter(move |(_, reported)| reported.chain == *chain && reported.key == *key)
+    }
+
+    /// The reports that decide the state of one chain and key. They can lack a former holder's
+    /// watermark, so the caller must also adopt [`Self::marks_for`].
     pub(super) fn reports_for(
         &self,
         chain: &ChainId,
         key: &KeyId,
         now: UnixMillis,
     ) -> Vec<PeerReport> {
-        let all = self.counted_by_member().flat_map(|(member, answer)| {
-            answer.watermarks.iter().map(move |watermark| (member, watermark))
-        });
-        let matching = all.filter(|(_, reported)| reported.chain == *chain && reported.key == *key);
-
         let to_report = |(member, reported): (&MemberId, &KnownWatermark)| {
             // `is_idle` means that the peer does not sign for the chain, and `elsewhere` is why its
             // key is inactive. A new member treats every chain as left out (not configured) until
@@ -455,9 +467,9 @@ impl RecoveryAnswers {
             (*member, without_undecided_stop(peer, now))
         };
 
-        let mut reports: Vec<_> = matching.map(to_report).collect();
+        let mut reports: Vec<_> = self.records_of(chain, key).map(to_report).collect();
         if let Some(holders) = self.holders.get(&(chain.clone(), *key)) {
-            holders.remove_other_stops(&mut reports);
+            holders.retain_reports(&mut reports);
         }
         reports.into_iter().map(|(_, report)| report).collect()
     }

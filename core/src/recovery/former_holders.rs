@@ -1,44 +1,44 @@
-//! Keeps a stop that only a former share holder has from spreading through state recovery.
+//! Lets only the share holders decide the stops and liftings that a state recovery adopts.
 //!
 //! A leaving cosigner answers until its removal ends, because it may know signatures that nobody
-//! else does. It may also have a pause or handover that the threshold tolerated while it was a
-//! holder, but that would stop the remaining cosigners.
+//! else does. Its watermark therefore always counts, but the rest of its report does not. It may
+//! have a stop that the threshold tolerated while it was a holder, but that would now stop all. Its
+//! answer or approval could also stand in for that of a holder, and so lift a stop.
 //!
-//! Ignoring that stop is safe, because a recovery adopts nothing until enough holders have answered,
-//! or the disk is known to be current. The same recovery would therefore end without the stop after
-//! the removal. Watermarks, liftings and suspensions always count.
+//! A recovery adopts nothing until enough holders have answered, or the disk is known to be current.
+//! The key's state is therefore the one that the same recovery would reach after the removal.
 
 use std::collections::BTreeSet;
 
 use crate::types::MemberId;
-use crate::watermark::PeerReport;
+use crate::watermark::{PeerReport, Record};
 
 /// The holders of the latest generation of a key on this disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Holders {
     pub(crate) members: BTreeSet<MemberId>,
     pub(crate) generation: u32,
-    /// How many other members' stops can be ignored without losing one that an earlier generation on
-    /// this disk would adopt.
+    /// How many reports of a stop can be ignored without losing a stop that an earlier generation
+    /// on this disk would adopt.
     pub(crate) max_ignored: usize,
 }
 
 impl Holders {
-    /// Removes the stops from the reports of all other members, unless they may be needed.
-    pub(super) fn remove_other_stops(&self, reports: &mut [(MemberId, PeerReport)]) {
+    /// Removes the reports of all other members, unless they may be needed.
+    pub(super) fn retain_reports(&self, reports: &mut Vec<(MemberId, PeerReport)>) {
         // A restored disk cannot tell who has held shares since.
         if reports.iter().any(|(_, it)| it.record.min_generation() > self.generation) {
             return;
         }
 
-        let others = reports.iter_mut().filter(|(from, _)| !self.members.contains(from));
-        let stopped: Vec<_> =
-            others.filter_map(|(_, it)| Some((it.record.without_shared_stops()?, it))).collect();
-        if stopped.len() > self.max_ignored {
-            return;
-        }
-        for (record, report) in stopped {
-            *report = PeerReport { record, is_served: false };
+        let others = || reports.iter().filter(|(from, _)| !self.members.contains(from));
+        let count = |has_stop: fn(&Record) -> bool| {
+            others().filter(|(_, report)| has_stop(&report.record)).count()
+        };
+        let paused = count(|record| record.configured_ceiling().is_some());
+        let inactive = count(|record| !record.state().is_active());
+        if paused.max(inactive) <= self.max_ignored {
+            reports.retain(|(from, _)| self.members.contains(from));
         }
     }
 }
@@ -46,146 +46,53 @@ impl Holders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Height, Threshold, UnixMillis};
-    use crate::watermark::{KeyEvent, KeyState, Record, Reports, transition};
+    use crate::types::{Height, UnixMillis};
+    use crate::watermark::InactiveReason;
 
-    const NOW: UnixMillis = UnixMillis(0);
     const GENERATION: u32 = 2;
 
-    fn height(height: i64) -> Height {
-        Height::new(height).unwrap()
-    }
-
     fn active() -> Record {
-        Record::floor(height(5), NOW)
+        Record::floor(Height::new(5).unwrap(), UnixMillis(0))
     }
 
-    fn after(record: &Record, event: KeyEvent<'_>) -> Record {
-        transition(Some(record), event, NOW).unwrap().record().clone()
+    fn paused() -> Record {
+        active().with_ceiling(Height::new(9).ok())
     }
 
-    fn stops() -> [KeyEvent<'static>; 2] {
-        [KeyEvent::SetCeiling(Some(height(9))), KeyEvent::HandOver]
+    fn handed_over() -> Record {
+        active().with_inactive_reason(Some(InactiveReason::HandedOver))
     }
 
-    fn merge(
-        own: Option<&Record>,
-        threshold: Threshold,
-        reports: Vec<(u64, PeerReport)>,
-    ) -> Record {
-        let peer_reports: Vec<_> = reports.into_iter().map(|(_, report)| report).collect();
-        let reports = Reports { peer_reports: &peer_reports, threshold, min_generation: 0 };
-        transition(own, KeyEvent::Recover(reports), NOW).unwrap().record().clone()
-    }
-
-    /// The record of cosigner 1 after a recovery. Cosigners 1 to n are the holders.
-    fn recover(
-        own: Option<&Record>,
-        threshold: Threshold,
-        reports: Vec<(u64, PeerReport)>,
-    ) -> Record {
+    /// The members whose reports count. The first record is from member 2, and members 1 to 3 are
+    /// the holders.
+    fn counted(max_ignored: usize, records: [Record; 4]) -> Vec<u64> {
         let id = |number| MemberId::new(number).unwrap();
-        let members = (1..=threshold.n().into()).map(id).collect();
-        let mut reports: Vec<_> = reports.into_iter().map(|(from, it)| (id(from), it)).collect();
-        Holders { members, generation: GENERATION, max_ignored: 1 }
-            .remove_other_stops(&mut reports);
-        merge(
-            own,
-            threshold,
-            reports.into_iter().map(|(from, it)| (from.get().into(), it)).collect(),
-        )
-    }
-
-    fn state_in_3_of_3(reports: Vec<(u64, PeerReport)>) -> KeyState {
-        recover(Some(&active()), Threshold::new(3, 3).unwrap(), reports).state()
+        let holders =
+            Holders { members: [1, 2, 3].map(id).into(), generation: GENERATION, max_ignored };
+        let mut reports = (2..).map(id).zip(records.map(PeerReport::from)).collect();
+        holders.retain_reports(&mut reports);
+        reports.into_iter().map(|(from, _)| from.get().into()).collect()
     }
 
     #[test]
-    fn former_holder_passes_on_its_watermark_but_not_its_stop() {
-        for stop in stops() {
-            let former = after(&Record::floor(height(7), NOW), stop);
-            let reports = vec![(2, active().into()), (4, former.clone().into())];
-            let recovered = recover(Some(&active()), Threshold::new(3, 3).unwrap(), reports);
-            assert_eq!((recovered.state(), recovered.hrs()), (KeyState::Active, former.hrs()));
+    fn only_the_reports_of_holders_count() {
+        assert_eq!(counted(0, [paused(), handed_over(), active(), active()]), [2, 3]);
+        assert_eq!(counted(1, [active(), active(), paused(), handed_over()]), [2, 3]);
+    }
+
+    #[test]
+    fn former_holders_count_if_more_have_a_stop_than_were_tolerated() {
+        for stopped in [paused, handed_over] {
+            assert_eq!(counted(0, [active(), active(), active(), stopped()]), [2, 3, 4, 5]);
+            assert_eq!(counted(1, [active(), active(), stopped(), stopped()]), [2, 3, 4, 5]);
         }
     }
 
     #[test]
-    fn stop_of_a_remaining_holder_counts() {
-        for stopped in stops().map(|stop| after(&active(), stop)) {
-            let reports = vec![(2, active().into()), (3, stopped.clone().into())];
-            assert_eq!(state_in_3_of_3(reports), stopped.state());
-        }
-    }
-
-    #[test]
-    fn stops_of_more_former_holders_than_were_tolerated_count() {
-        for former in stops().map(|stop| after(&active(), stop)) {
-            let reports = [(2, active()), (4, former.clone()), (5, former.clone())];
-            assert_eq!(
-                state_in_3_of_3(reports.map(|(from, it)| (from, it.into())).into()),
-                former.state()
-            );
-        }
-    }
-
-    #[test]
-    fn stop_of_any_member_counts_if_the_holders_have_changed_again() {
-        for stopped in stops().map(|stop| after(&active(), stop)) {
-            let later = stopped.clone().with_min_generation(GENERATION + 1);
-            assert_eq!(
-                state_in_3_of_3(vec![(2, active().into()), (4, later.into())]),
-                stopped.state()
-            );
-        }
-    }
-
-    #[test]
-    fn unnumbered_stop_of_a_former_holder_counts() {
-        let former = active().with_ceiling(Some(height(9)));
-        assert_eq!(
-            state_in_3_of_3(vec![(2, active().into()), (4, former.clone().into())]),
-            former.state()
-        );
-    }
-
-    /// Tries every combination of short histories on this disk, two holders and a former holder.
-    #[test]
-    fn ignoring_a_stop_allows_no_more_than_a_recovery_after_the_removal() {
-        let [pause, export] = stops();
-        let paused = after(&active(), pause);
-        let records = [
-            active(),
-            Record::staged(NOW),
-            after(&active(), KeyEvent::LeaveOut),
-            after(&active(), export),
-            after(&paused, KeyEvent::SetCeiling(None)),
-            after(&paused, export),
-            active().with_ceiling(Some(height(8))),
-            paused,
-        ];
-        let highest_signable = |record: Record| match record.state() {
-            KeyState::Active => i64::MAX,
-            KeyState::ActiveUpTo(ceiling) => ceiling.get(),
-            _ => 0,
-        };
-
-        let pairs = || records.iter().flat_map(|one| records.iter().map(move |other| [one, other]));
-        for (t, n) in [(2, 3), (3, 3), (3, 4)] {
-            let threshold = Threshold::new(t, n).unwrap();
-            for own in records.iter().map(Some).chain([None]) {
-                for (holders, former) in
-                    pairs().flat_map(|it| records.iter().map(move |of| (it, of)))
-                {
-                    let holders: Vec<_> = (2..).zip(holders.map(|it| it.clone().into())).collect();
-                    let all = [holders.clone(), vec![(9, former.clone().into())]].concat();
-
-                    let allowed = [holders, all.clone()].map(|it| merge(own, threshold, it));
-                    let allowed = allowed.map(highest_signable).into_iter().max().unwrap();
-                    let recovered = highest_signable(recover(own, threshold, all.clone()));
-                    assert!(recovered <= allowed, "{t}-of-{n}: {own:?} with {all:?}");
-                }
-            }
-        }
+    fn every_member_counts_if_the_holders_have_changed_again() {
+        let since =
+            |generation| [active(), active(), active(), paused().with_min_generation(generation)];
+        assert_eq!(counted(1, since(GENERATION)), [2, 3]);
+        assert_eq!(counted(1, since(GENERATION + 1)), [2, 3, 4, 5]);
     }
 }

@@ -24,6 +24,7 @@ mod tests;
 
 use super::key_state::KeyState;
 use super::ledger::{Ledger, Round, Source, legacy};
+use super::merge::merge;
 use super::peer_report::PeerReport;
 use super::rule::{InactiveReason, Mark, Record};
 use crate::privval::Fields;
@@ -196,6 +197,12 @@ impl Transition {
     pub(crate) const fn with_revision(mut self, revision: u64) -> Self {
         self.revision = revision;
         self
+    }
+
+    /// The same transition, with a watermark that also covers `marks`.
+    pub(crate) fn raised_to(self, marks: &[Mark], now: UnixMillis) -> Self {
+        let raised = merge(Some(&self.record), marks.iter().map(Some), now);
+        Self { record: raised.unwrap_or(self.record), ..self }
     }
 
     /// The next record.

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use cosigner_core::frost::deal::deal;
 use cosigner_core::types::{ClusterKey, Height, Incarnation, MemberId, SetupHash, Threshold};
+use cosigner_core::watermark::{KeyEvent, Record, transition};
 use rand_core::TryRng as _;
 
-use super::cluster::{Cluster, TestRng, chain, id, precommit, prevote};
+use super::cluster::{Cluster, START_TIME, TestRng, chain, id, precommit, prevote};
 use crate::protocol::{Failure, KnownSigners, PeerKnowledge, RecoveryBody};
 use crate::signing::{ChainKey, Input, KeyCommand, SignVerdict};
 
@@ -134,9 +135,7 @@ fn pause_of_a_leaving_holder_does_not_spread_through_state_recovery() {
 
 #[test]
 fn trusted_disk_ignores_the_pause_of_a_former_holder_that_alone_answers() {
-    let mut cluster = Cluster::new(3, 4);
-    let new = deal_generation([3; 32], 3, 3, 2);
-    new.keys().for_each(|member| cluster.cut(*member, id(4)));
+    let (mut cluster, new) = cluster_without_share_on_4(3);
     cluster.command(id(4), KeyCommand::Pause { ceiling: Height::new(6).unwrap(), after: 0 });
     cluster.run();
     assert!(cluster.cosigners[&id(4)].file.record().ceiling().is_some());
@@ -148,6 +147,55 @@ fn trusted_disk_ignores_the_pause_of_a_former_holder_that_alone_answers() {
     cluster.advance(Duration::from_secs(10));
     assert!(cluster.is_state_current(id(1)));
     assert_eq!(cluster.cosigners[&id(1)].file.record().ceiling(), None);
+}
+
+/// Cosigner 4 is being removed from 3-of-4. The others have their next shares, with this threshold.
+fn cluster_without_share_on_4(t: u16) -> (Cluster, Keys) {
+    let mut cluster = Cluster::new(3, 4);
+    let new = deal_generation([3; 32], t, 3, 2);
+    for member in new.keys() {
+        cluster.cut(*member, id(4));
+        cluster.set_generations(*member, &new, &[]);
+    }
+    (cluster, new)
+}
+
+#[test]
+fn state_recovery_adopts_the_watermark_of_a_former_holder() {
+    let (mut cluster, new) = cluster_without_share_on_4(3);
+    let signed = Record::floor(Height::new(9).unwrap(), START_TIME);
+    cluster.command(id(4), KeyCommand::Adopt { records: vec![signed.clone()], min_generation: 0 });
+    cluster.run();
+
+    cluster.reboot(id(1));
+    cluster.set_generations(id(1), &new, &[]);
+    cluster.join(id(1), &[4, 3, 2].map(id));
+    assert!(cluster.is_state_current(id(1)));
+    assert_eq!(cluster.cosigners[&id(1)].file.record().hrs(), signed.hrs());
+}
+
+/// Cosigners 1 and 3 have paused the chain without 2, and only the operator of 1 lifts the pause.
+#[test]
+fn former_holder_does_not_answer_in_place_of_a_holder() {
+    let (mut cluster, new) = cluster_without_share_on_4(2);
+    [1, 3].into_iter().for_each(|peer| cluster.cut(id(2), id(peer)));
+    let ceiling = Height::new(6).unwrap();
+    for member in [1, 3] {
+        cluster.command(id(member), KeyCommand::Pause { ceiling, after: 0 });
+    }
+    cluster.run();
+    cluster.kill(id(3));
+    cluster.crash(id(1));
+    let file = &mut cluster.at(id(1)).file;
+    let cleared = transition(Some(file.record()), KeyEvent::SetCeiling(None), START_TIME).unwrap();
+    file.commit(&cleared).unwrap();
+
+    cluster.trust_disk(id(1), id(1), cluster.disk(id(1)));
+    cluster.set_generations(id(1), &new, &[]);
+    cluster.join(id(1), &[4, 2].map(id));
+    cluster.advance(Duration::from_secs(10));
+    assert!(cluster.is_state_current(id(1)));
+    assert_eq!(cluster.cosigners[&id(1)].file.record().ceiling(), Some(ceiling));
 }
 
 /// In 2-of-3, the leaving cosigner may be the only other one that has approved a pause.

@@ -125,8 +125,8 @@ const RARE_PLAYBOOK_SEEDS: [u64; 5] = [
     1_000_000_200_194,
     // A removal calls members that are reloading.
     1_000_000_200_074,
-    // A removal reaches a member whose partition ends early.
-    1_000_000_200_163,
+    // A pause lowers a ceiling that only one cosigner has.
+    1_000_000_000_237,
     // Two cosigners execute a resume, while the other two move on to a higher one.
     1_395_330_530_038,
     // One cosigner lowers its ceiling in simultaneous pauses, and then misses the resume.

@@ -440,6 +440,11 @@ impl Plan {
         self.seed >= FIRST_PLAYBOOK_SEED && self.key_setup.is_whole() && self.seed % 2 == 1
     }
 
+    /// Whether the playbook starts with a ceiling that only one cosigner has, and that cannot spread.
+    pub fn has_lone_ceiling(&self) -> bool {
+        matches!(self.key_setup, KeySetup::Shares(3, 4)) && self.seed % 10 == 7
+    }
+
     /// The members at the start. Only the general operator changes them.
     pub fn members(&self) -> BTreeSet<MemberId> {
         (1..=u64::from(self.key_setup.n() + self.others))

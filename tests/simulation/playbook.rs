@@ -44,6 +44,8 @@ pub struct PlaybookState {
     pub is_calm: bool,
     /// Whether a call across a partition times out, instead of failing at once.
     pub drops_calls: bool,
+    /// Members are offline for a command. The end of an earlier partition must not reconnect them.
+    pub has_offline_members: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +72,9 @@ pub async fn run(handle: WorldHandle, plan: Plan) {
         Playbook { handle, plan, rng, history: Vec::new(), absence: watch::Sender::default() };
 
     playbook.converge(None).await;
+    if playbook.plan.has_lone_ceiling() {
+        playbook.pause_below_a_lone_ceiling().await;
+    }
     if playbook.plan.is_race() {
         for _ in 0..RACES {
             playbook.race().await;
@@ -174,10 +179,28 @@ impl Playbook {
         let members = if stop == Stop::Export { self.members() } else { self.quorum().await };
         self.succeed(&command, &members).await;
 
-        if !has_faults
-            && !self.handle.with(|world| world.members_with_a_later_pause()).await.is_empty()
-        {
-            self.fail("simultaneous pauses get one number".to_owned()).await;
+        if !has_faults {
+            self.check_one_pause_number().await;
+        }
+    }
+
+    /// One cosigner must lower its ceiling, as it does when simultaneous pauses reach it in another
+    /// order than its peers.
+    async fn pause_below_a_lone_ceiling(&mut self) {
+        self.handle.with(World::pause_one_cosigner).await;
+        let approvers: Vec<_> =
+            self.members().into_iter().take(self.plan.key_setup.t().into()).collect();
+        self.succeed(&Command::Pause(None), &approvers).await;
+        self.check_one_pause_number().await;
+
+        self.converge(Some(Stop::Pause)).await;
+        self.lift(Stop::Pause).await;
+        self.converge(None).await;
+    }
+
+    async fn check_one_pause_number(&self) {
+        if !self.handle.with(|world| world.members_with_a_later_pause()).await.is_empty() {
+            self.fail("a pause has one number on all cosigners".to_owned()).await;
         }
     }
 
@@ -186,7 +209,6 @@ impl Playbook {
         self.succeed(&Command::Remove, &members).await;
 
         self.handle.with(World::calm_down).await;
-        // The end of an earlier partition can let the removal reach a member that was cut off.
         let is_removed = move |world: &World| {
             world.is_settled()
                 && world.processes.values().filter(|own| own.has_chain_loaded).all(|own| {
@@ -278,7 +300,11 @@ impl Playbook {
         while members.len() > size.into() {
             let offline = self.rng.pick(&members);
             members.retain(|member| *member != offline);
-            self.handle.with(move |world| world.cut_off(offline, 3600 * SECOND)).await;
+            let cut_off = move |world: &mut World| {
+                world.playbook.has_offline_members = true;
+                world.cut_off(offline, 3600 * SECOND);
+            };
+            self.handle.with(cut_off).await;
         }
         members
     }
@@ -397,7 +423,7 @@ impl World {
     }
 
     pub fn calm_down(&mut self) {
-        self.playbook = PlaybookState { is_calm: true, drops_calls: false };
+        self.playbook = PlaybookState { is_calm: true, ..PlaybookState::default() };
         self.heal(&Vec::from_iter(self.blocked.iter().copied()));
     }
 

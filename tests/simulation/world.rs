@@ -495,6 +495,7 @@ impl World {
             QueuedEvent::InjectFault => self.inject_fault(),
             QueuedEvent::Do(action) => action(self),
             QueuedEvent::Operate => self.operate(),
+            QueuedEvent::Heal { .. } if self.playbook.has_offline_members => {}
             QueuedEvent::Heal { blocked } => self.heal(&blocked),
             QueuedEvent::EndFaults => self.end_faults(),
             QueuedEvent::FreshVote { seat, since, first_asked_at } => {

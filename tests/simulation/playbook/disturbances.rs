@@ -104,6 +104,19 @@ impl World {
         self.start_other_signer(self.validators.highest - 1);
     }
 
+    /// Gives one cosigner a ceiling far above the chain.
+    pub(super) fn pause_one_cosigner(&mut self) {
+        let ceiling = Height::new(self.highest_height() + 500).unwrap();
+        let pids = self.pids();
+        let pid = self.rng.pick(&pids);
+        self.command(
+            pid,
+            chain().clone(),
+            KeyCommand::Pause { ceiling, after: 0 },
+            oneshot::channel().0,
+        );
+    }
+
     /// Shows a foreign vote to the running cosigners, as the chain check does. Returns whether
     /// their statements prove it.
     pub fn show_foreign_vote(&mut self, chain: &ChainId, height: i64) -> bool {

@@ -441,7 +441,7 @@ impl Plan {
     }
 
     /// Whether the playbook starts with a ceiling that only one cosigner has, and that cannot spread.
-    pub fn has_lone_ceiling(&self) -> bool {
+    pub fn has_ceiling_on_one_cosigner(&self) -> bool {
         matches!(self.key_setup, KeySetup::Shares(3, 4)) && self.seed % 10 == 7
     }
 

@@ -72,8 +72,8 @@ pub async fn run(handle: WorldHandle, plan: Plan) {
         Playbook { handle, plan, rng, history: Vec::new(), absence: watch::Sender::default() };
 
     playbook.converge(None).await;
-    if playbook.plan.has_lone_ceiling() {
-        playbook.pause_below_a_lone_ceiling().await;
+    if playbook.plan.has_ceiling_on_one_cosigner() {
+        playbook.pause_below_the_ceiling_of_one_cosigner().await;
     }
     if playbook.plan.is_race() {
         for _ in 0..RACES {
@@ -186,7 +186,7 @@ impl Playbook {
 
     /// One cosigner must lower its ceiling, as it does when simultaneous pauses reach it in another
     /// order than its peers.
-    async fn pause_below_a_lone_ceiling(&mut self) {
+    async fn pause_below_the_ceiling_of_one_cosigner(&mut self) {
         self.handle.with(World::pause_one_cosigner).await;
         let approvers: Vec<_> =
             self.members().into_iter().take(self.plan.key_setup.t().into()).collect();
